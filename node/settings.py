@@ -31,7 +31,7 @@ from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.open_files import FileBudget
 from quorate.node.task_logs.files import DIRECTORY_NAME
 from quorate.node.transport.settings import TransportSettings
-from quorate.node.workers.ipc import WorkerSettings
+from quorate.node.workers.protocol.messages import WorkerSettings
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.placement.resources import CPU, MEMORY, SCALE, parse_amount
 from quorate.scheduling.placement.strategies import BUILT_IN, PlacementPolicy

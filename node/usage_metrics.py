@@ -13,8 +13,8 @@ from quorate.node.history import SqliteHistory
 from quorate.node.http.cluster.metrics import build_counter, build_gauge
 from quorate.node.system.host import process_memory_bytes
 from quorate.node.system.logs import embedded_log_queue
-from quorate.node.workers.supervisor import WorkerSupervisor
-from quorate.node.workers.workflow_cache import CachedWorkflows
+from quorate.node.workers.pool.supervisor import WorkerSupervisor
+from quorate.node.workers.pool.workflow_cache import CachedWorkflows
 from quorate.platforms.streams import count_dropped_lines
 
 if TYPE_CHECKING:

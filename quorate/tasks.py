@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from quorate.client.aio_handle import AsyncHandle
     from quorate.client.handle import Handle
     from quorate.node.handlers.context import Context
-    from quorate.node.workers.workflows.body import Body
+    from quorate.node.workflows.body import Body
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -39,8 +39,8 @@ from quorate.tasks import (
 
 if TYPE_CHECKING:
     from quorate.api.tasks import TaskInfo
-    from quorate.node.workers.workflows.body import Body
-    from quorate.node.workers.workflows.loop import OpenSaga
+    from quorate.node.workflows.body import Body
+    from quorate.node.workflows.loop import OpenSaga
     from quorate.scheduling.workflows.calls import Trigger
 
 P = ParamSpec("P")

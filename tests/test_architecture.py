@@ -348,7 +348,10 @@ def test_each_top_level_source_directory_is_symlinked_into_quorate_package(layer
     assert link.resolve() == ROOT / layer
 
 
-@pytest.mark.parametrize(("lower", "higher"), [("node/handlers", "node.workers"), ("quorate/client", "contrib")])
+@pytest.mark.parametrize(
+    ("lower", "higher"),
+    [("node/handlers", "node.workers"), ("node/handlers", "node.workflows"), ("quorate/client", "contrib")],
+)
 def test_dynamic_imports_do_not_close_a_cycle(lower: str, higher: str) -> None:
     """import-linter does not see a module that is imported by name."""
     mentions = [relative(path) for path in code_files(lower) if f"quorate.{higher}" in path.read_text("utf-8")]

@@ -14,7 +14,7 @@ from bench.cluster import BenchCluster, wait_until
 from bench.probes import precise_cpu_s_of_tree, pss_mb
 from bench.rivals.apps import quorate_app
 from bench.rivals.systems import start_celery
-from quorate.node.workers.worker import IDLE_TIMEOUT_S
+from quorate.node.workers.pool.worker import IDLE_TIMEOUT_S
 from quorate.platforms.launcher import list_descendants
 
 IDLE_S = 60.0

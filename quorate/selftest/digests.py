@@ -21,7 +21,7 @@ from quorate.node.admission.decode import decode
 from quorate.node.admission.tasks import compute_digest
 from quorate.node.handlers.builtin_workflows import ready_made_workflows
 from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.workers.workflows.check import MemoryFiles
+from quorate.node.workflows.check import MemoryFiles
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.task import TaskId
 from quorate.selftest import derivations, formats, orderings

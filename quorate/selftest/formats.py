@@ -38,7 +38,7 @@ from quorate.node.history import database
 from quorate.node.history.reader import MAX_END_SEQ, HistoryReader
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.node.transport import frames, handshake
-from quorate.node.workers.workflows.check import MemoryFiles
+from quorate.node.workflows.check import MemoryFiles
 from quorate.scheduling.model import task as model
 from quorate.scheduling.model.history import ArchivedRecord, HistoryRow
 from quorate.scheduling.model.options import TaskOptions

@@ -16,11 +16,11 @@ from quorate.consensus.protocol.handler_rpc import FindTask, RpcRequest, RpcResp
 from quorate.conversion.plain import encode_json
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.workers.event_loops import switch_loop
-from quorate.node.workers.invocation import invoke_handler
-from quorate.node.workers.workflows.check import create_context, dry_run
-from quorate.node.workers.workflows.run import create_execution
-from quorate.node.workers.workflows.step_runs import StepRun
+from quorate.node.invocation.calls import invoke_handler
+from quorate.node.invocation.event_loops import switch_loop
+from quorate.node.workflows.check import create_context, dry_run
+from quorate.node.workflows.run import create_execution
+from quorate.node.workflows.step_runs import StepRun
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import (
     AcceptCancel,

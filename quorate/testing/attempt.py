@@ -16,7 +16,7 @@ from quorate.conversion.durations import Duration, to_seconds
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.handlers.effects import DEFAULT_STAGING, StagedHandle, TaskRequestBuilder
 from quorate.node.handlers.signals import CancellationSignal, SignalNotifier
-from quorate.node.workers.interruption import Interruption, grace_s
+from quorate.node.invocation.interruption import Interruption, grace_s
 from quorate.scheduling.model.task import Attempt
 from quorate.testing.lockstep import LockstepThread
 from quorate.testing.loop import VirtualLoop

@@ -7,8 +7,8 @@ hook runs once per cluster, not once per peer. Hooks run on the test's thread an
 import asyncio
 from contextlib import ExitStack
 
-from quorate.node.workers.event_loops import switch_loop
-from quorate.node.workers.invocation import copy_variables
+from quorate.node.invocation.calls import copy_variables
+from quorate.node.invocation.event_loops import switch_loop
 from quorate.scheduling.model.hooks import Hook, Hooks
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar, TypeVarTuple
 
 from quorate.consensus.protocol.ports import Clock
-from quorate.node.workers.event_loops import switch_loop
+from quorate.node.invocation.event_loops import switch_loop
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

@@ -17,7 +17,7 @@ from quorate.netsim.world.clock import VirtualClock
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.timeline import periodic
 from quorate.netsim.world.world import World
-from quorate.node.workers.event_loops import switch_loop
+from quorate.node.invocation.event_loops import switch_loop
 
 Ts = TypeVarTuple("Ts")
 

@@ -26,8 +26,8 @@ from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
 from quorate.node.history.store import row_matches
 from quorate.node.http import HttpSettings, create_server
+from quorate.node.invocation.event_loops import switch_loop
 from quorate.node.security.tokens import hash_token
-from quorate.node.workers.event_loops import switch_loop
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.task import Task

@@ -25,7 +25,8 @@ from quorate.netsim.world.workers import SLOTS
 from quorate.node.handlers.context import Context, current_or_none
 from quorate.node.handlers.registry import HandlerRegistry
 from quorate.node.handlers.signals import LEASE_POLL_S, LOST_GRACE_S
-from quorate.node.workers.interruption import (
+from quorate.node.invocation.calls import copy_variables, invoke_handler
+from quorate.node.invocation.interruption import (
     CLEANUP_S,
     STEP_CHECK_S,
     Interruption,
@@ -36,13 +37,12 @@ from quorate.node.workers.interruption import (
     grace_s,
     timeout_error,
 )
-from quorate.node.workers.invocation import copy_variables, invoke_handler
-from quorate.node.workers.ipc import STUCK_STEP
-from quorate.node.workers.output import capture_log_records, copy_printed_lines
-from quorate.node.workers.workflows.development import warn_of_changed_arguments
-from quorate.node.workers.workflows.driver import HANDOVER
-from quorate.node.workers.workflows.run import create_execution
-from quorate.node.workers.workflows.step_runs import StepRun
+from quorate.node.invocation.output import capture_log_records, copy_printed_lines
+from quorate.node.workers.protocol.messages import STUCK_STEP
+from quorate.node.workflows.development import warn_of_changed_arguments
+from quorate.node.workflows.driver import HANDOVER
+from quorate.node.workflows.run import create_execution
+from quorate.node.workflows.step_runs import StepRun
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import AcceptCancel, Ended, JournalPage, Restart, Suspend
 from quorate.scheduling.model.task import (

@@ -13,7 +13,7 @@ import yaml
 
 from quorate.consensus.protocol.config import TimeoutsConfig
 from quorate.node.config import load
-from quorate.node.workers.pool import CANCEL_GRACE_S
+from quorate.node.workers.pool.pool import CANCEL_GRACE_S
 from tests.deploy.hosts import DEPLOY, Host, Network, confine
 
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text("utf-8")

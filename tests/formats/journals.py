@@ -13,7 +13,7 @@ import quorate
 from quorate.consensus.replica.archives import read_journal
 from quorate.conversion.plain import encode_json
 from quorate.node.http.tasks.workflows import render_entry
-from quorate.node.workers.workflows.check import create_context, dry_run
+from quorate.node.workflows.check import create_context, dry_run
 from quorate.scheduling.model.journal import Ended, JournalEntry, TimedOut
 from quorate.scheduling.model.task import TaskId
 from quorate.selftest.digests import DIGESTS

@@ -48,12 +48,12 @@ EXEMPT_HASHES = {
 EXEMPT_DECODERS = {
     "node.http.cross_shard.listing": "a cursor that cannot be decoded is rejected, and the client starts again",
     "node.transport.handshake": "the sample `peer frames` has a rejection",
-    "node.workers.child": "a peer uses only workers of its own build",
-    "node.workers.fork_server": "a peer uses only workers of its own build",
-    "node.workers.processes": "a peer uses only workers of its own build",
+    "node.workers.process.child": "a peer uses only workers of its own build",
+    "node.workers.process.fork_server": "a peer uses only workers of its own build",
+    "node.workers.pool.processes": "a peer uses only workers of its own build",
 }
 EXEMPT_LAYOUTS = {
-    "node.workers.ipc": "a peer uses only workers of its own build",
+    "node.workers.protocol.shared_state": "a peer uses only workers of its own build",
 }
 
 

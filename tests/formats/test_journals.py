@@ -12,8 +12,8 @@ import pytest
 
 from quorate.conversion import extensions, untyped
 from quorate.node.handlers import builtin_workflows
-from quorate.node.workers.workflows import values
-from quorate.node.workers.workflows.body import Body
+from quorate.node.workflows import values
+from quorate.node.workflows.body import Body
 from quorate.scheduling.model.journal import Called, CallKind, JournalEvent, Observed, ObservedKind
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.selftest import digests

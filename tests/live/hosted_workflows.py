@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import quorate
-from quorate.node.workers.workflows.body import Body
-from quorate.node.workers.workflows.execution import Execution
+from quorate.node.workflows.body import Body
+from quorate.node.workflows.execution import Execution
 
 resume = quorate.Signal("resume", bool)
 

@@ -28,7 +28,7 @@ from quorate.node.disk.directory import DirectoryLock
 from quorate.node.disk.writer import DirectoryWriter
 from quorate.node.http.service import HttpService
 from quorate.node.http.tasks import validation
-from quorate.node.workers import pool
+from quorate.node.workers.pool import pool
 from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually, eventually_async
 

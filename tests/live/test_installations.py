@@ -91,7 +91,7 @@ def test_peer_claims_nothing_until_it_is_restarted_on_the_build_of_its_workers(s
     site.start()
     workflow = site.start_workflow()
     worker, attempt = site.client.run("app.pid"), workflow.info().attempt
-    site.install("node/workers/ipc.py", "_HEADER_BYTES = 8\n")
+    site.install("node/workers/protocol/messages.py", "_HEADER_BYTES = 8\n")
     os.kill(worker, signal.SIGKILL)
     site.wait_until_unready("has been installed over it; restart the peer")
     workflow.signal("go")
@@ -127,10 +127,10 @@ def test_build_that_cannot_read_the_history_changes_no_file_and_can_be_rolled_ba
 )
 def test_isolated_worker_of_another_installation_makes_the_peer_unready(site: Site, addition: str, reason: str) -> None:
     site.start()
-    site.install("node/workers/runner.py", addition)
+    site.install("node/workers/process/runner.py", addition)
     handle = site.client.options(retry=quorate.Retry(max=0)).submit("app.alone")
     site.wait_until_unready(reason)
-    site.install("node/workers/runner.py")
+    site.install("node/workers/process/runner.py")
     assert handle.result(PATIENCE_S) == "done"
     site.cluster.wait_until_ready()
 

@@ -386,7 +386,7 @@ def test_submission_is_refused_if_the_search_path_selects_a_table_that_no_relay_
 
 FAILOVER = """
 import sqlalchemy
-from quorate.node.workers.libraries.sqlalchemy_sessions import SessionScope
+from quorate.node.invocation.libraries.sqlalchemy_sessions import SessionScope
 engine = sqlalchemy.create_engine("postgresql+psycopg://postgres@127.0.0.1:{port}/postgres", pool_pre_ping=True)
 with engine.connect() as first, engine.connect() as second:
     for demoted in (first, second):

@@ -15,9 +15,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import quorate
 from quorate.consensus.protocol.commands import Limits
-from quorate.node.workers import body_threads, thread_pool, workflow_hosts
-from quorate.node.workers.interruption import STACK_HEADER
-from quorate.node.workers.workflows.execution import BASE_BYTES
+from quorate.node.invocation.interruption import STACK_HEADER
+from quorate.node.workers.process import body_threads, thread_pool, workflow_hosts
+from quorate.node.workflows.execution import BASE_BYTES
 from quorate.types import TaskInfo
 from tests.live import hosted_workflows as flows
 from tests.live.processes import LiveCluster
@@ -279,7 +279,7 @@ def test_cache_is_given_up_under_memory_pressure(tmp_path: Path, monkeypatch: py
     with embed_peer(tmp_path) as site:
         (handle,) = site.park("hosted.talk", 2)
         assert site.metric("workflows_cached") == 1
-        monkeypatch.setattr("quorate.node.workers.workflow_cache.MEMORY_PRESSURE", 0.0)
+        monkeypatch.setattr("quorate.node.workers.pool.workflow_cache.MEMORY_PRESSURE", 0.0)
         eventually(lambda: handle.id in site.probe()["ends"], 30, "the workflow is evicted")
         site.converse(handle, 2)
         assert (site.evictions("memory"), site.metric("workflow_cache_hits_total")) == (2, 0)

@@ -33,7 +33,7 @@ from quorate.conversion.exceptions import task_errors
 from quorate.conversion.exceptions.task_errors import make_task_error
 from quorate.errors import find_origin
 from quorate.node.http.task_info import render_error
-from quorate.node.workers.errors import ATTRIBUTES_MAX_BYTES, pass_on_error, to_task_error
+from quorate.node.invocation.errors import ATTRIBUTES_MAX_BYTES, pass_on_error, to_task_error
 from quorate.scheduling.model.types import TaskError
 
 CALLS: list[str] = []

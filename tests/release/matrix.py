@@ -25,9 +25,9 @@ ALL_VARIANTS = ("-m", "not slow and not soak or extra_variant", "--hypothesis-pr
 
 INTERPRETER_TESTS = (
     "tests/workflows",
-    "tests/node/workers/test_interruption.py",
-    "tests/node/workers/test_threads.py",
-    "tests/node/workers/test_workflow_driver.py",
+    "tests/node/workers/process/test_interruption.py",
+    "tests/node/workers/process/test_threads.py",
+    "tests/node/workflows/test_driver.py",
     "tests/quorate/client",
     "tests/quorate/conversion/test_newer_syntax.py",
     "tests/formats/test_journals.py",

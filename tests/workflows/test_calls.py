@@ -18,7 +18,7 @@ import quorate
 from quorate import patterns
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import DEFAULT_STAGING
-from quorate.node.workers.invocation import invoke_async_handler
+from quorate.node.invocation.calls import invoke_async_handler
 from quorate.scheduling.model.task import Succeeded
 from quorate.testing import Cluster
 from tests.node.workers.harness import make_attempt

@@ -13,7 +13,7 @@ import pytest
 import quorate
 from quorate.api.selectors import AddressText, trust_selector
 from quorate.consensus.fsm.tasks import workflows
-from quorate.node.workers.workflows import children
+from quorate.node.workflows import children
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import HOUR, Outside, Style, events, inline, style
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.node.workers.workflows import body as body_module
+from quorate.node.workflows import body as body_module
 from quorate.testing import Cluster
 from tests.workflows.test_natural_code import HOUR, approval, double, double_async, run
 

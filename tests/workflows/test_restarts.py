@@ -270,7 +270,7 @@ def test_no_reply_overtakes_a_published_value_in_a_long_outbox(cluster: Cluster,
 def test_cancellation_does_not_wait_for_room_for_the_last_children(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, ending: str, total_timeout: int, state: str
 ) -> None:
-    monkeypatch.setattr("quorate.node.workers.workflows.children.MAX_UNFINISHED_CHILDREN", 2)
+    monkeypatch.setattr("quorate.node.workflows.children.MAX_UNFINISHED_CHILDREN", 2)
 
     @quorate.task("restarts.remind")
     def remind(number: int) -> None:

@@ -16,7 +16,7 @@ from asgiref.local import Local
 
 import quorate
 from quorate.conversion.copying import copy_data
-from quorate.node.workers.workflows.variables import adopt_locals
+from quorate.node.workflows.variables import adopt_locals
 from quorate.testing import Cluster
 
 TAGS = contextvars.ContextVar[Any]("tags")

@@ -10,8 +10,8 @@ from quorate import patterns
 from quorate.consensus.fsm.store import journals
 from quorate.consensus.protocol import levels
 from quorate.node.handlers import builtin_workflows
-from quorate.node.workers.workflows import run
-from quorate.node.workers.workflows.values import RecordedValues
+from quorate.node.workflows import run
+from quorate.node.workflows.values import RecordedValues
 from quorate.scheduling.workflows import arguments
 from quorate.scheduling.workflows.replay import Replay
 from quorate.testing import Cluster

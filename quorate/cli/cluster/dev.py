@@ -24,7 +24,7 @@ import click
 from quorate.cli.common.errors import CommandError
 from quorate.cli.common.help import examples
 from quorate.client.protocol.settings import DEFAULT_ENDPOINTS
-from quorate.node.workers.import_log import IMPORT_LOG_VARIABLE, ImportLog
+from quorate.node.workers.process.import_log import IMPORT_LOG_VARIABLE, ImportLog
 from quorate.platforms import require_posix
 from quorate.platforms.launcher import ProcessLauncher
 from quorate.platforms.streams import relay_standard_streams

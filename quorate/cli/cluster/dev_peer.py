@@ -22,7 +22,7 @@ TIMEOUTS = TimeoutsConfig(heartbeat_ms=50, election_min_ms=200, election_max_ms=
 WORKERS = WorkersConfig(cached_workflows=0)
 """A replay follows every wait, so that the cache cannot hide a workflow that is not deterministic."""
 POLL_INTERVAL_S = 0.05
-CHECKS_MODULE = "quorate.node.workers.workflows.development"
+CHECKS_MODULE = "quorate.node.workflows.development"
 """It is loaded last, so that its middleware runs inside that of the application."""
 
 

@@ -107,7 +107,7 @@ def replay(
     signals, or if MODULE does not have the workflow or the version that it runs on. Before an upgrade of Quorate, it
     also does so if a workflow would publish another value than it has.
     """
-    from quorate.node.workers.output import capture_log_records, copy_printed_lines
+    from quorate.node.invocation.output import capture_log_records, copy_printed_lines
     from quorate.testing.journals.check import DeployChecker
 
     if source is not None and (save is not None or finished):

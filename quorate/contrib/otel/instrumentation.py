@@ -10,7 +10,7 @@ from quorate.contrib.otel import spans
 from quorate.contrib.otel.provider import PROVIDER
 from quorate.scheduling.model.hooks import Hook, on_worker_start, on_worker_stop
 
-WORKER_MODULE = "quorate.node.workers.child"
+WORKER_MODULE = "quorate.node.workers.process.child"
 WORKER_SERVICE_NAME = "quorate"
 
 

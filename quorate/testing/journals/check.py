@@ -20,7 +20,7 @@ from quorate.errors import QuorateError
 from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.registry import Definition, HandlerRegistry
 from quorate.node.system.build import BUILD
-from quorate.node.workers.workflows.check import (
+from quorate.node.workflows.check import (
     DryRun,
     check_arguments,
     check_known_arguments,

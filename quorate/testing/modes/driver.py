@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from quorate.consensus.fsm.resources.breakers import CIRCUIT_OPEN
 from quorate.consensus.peer import Peer
 from quorate.node.handlers.threads import find_submitting_context
-from quorate.node.workers.invocation import copy_variables
+from quorate.node.invocation.calls import copy_variables
 from quorate.scheduling.model.task import State, Task
 from quorate.testing.driver import MAX_WAIT_S, WAIT_LIMIT_S, Driver, WaitLimitError
 from quorate.testing.modes.failures import FailureLog

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from quorate.netsim.world.host import SimHost
 from quorate.node.handlers.context import Context
-from quorate.node.workers.errors import flatten_group
+from quorate.node.invocation.errors import flatten_group
 from quorate.scheduling.model.hooks import attempt_middleware
 from quorate.scheduling.model.outcomes import Cancelled, Interrupted
 from quorate.scheduling.model.task import State, Task

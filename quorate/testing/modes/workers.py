@@ -17,7 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.handler_rpc import DefaultsReply, GetDefaults, RpcRequest, RpcResponse
-from quorate.node.workers.event_loops import switch_loop
+from quorate.node.invocation.event_loops import switch_loop
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import Attempt
 from quorate.testing.driver import MAX_WAIT_S

@@ -6,7 +6,7 @@ from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store import backlogs, unread_signals, updates
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import workflows
-from quorate.node.workers.workflows.journal import JournalClient
+from quorate.node.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import FinalWrite, Replied
 from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.workflows.write_buffer import WriteBuffer

@@ -17,11 +17,11 @@ from quorate.consensus.protocol.commands import AppendJournal, Done
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.handler_rpc import RpcResponse
 from quorate.consensus.protocol.levels import OLDEST
-from quorate.node.workers.workflows.actions import Action, Event, Proceed
-from quorate.node.workers.workflows.body import Body
-from quorate.node.workers.workflows.driver import Driver
-from quorate.node.workers.workflows.execution import Execution
-from quorate.node.workers.workflows.journal import JournalClient
+from quorate.node.workflows.actions import Action, Event, Proceed
+from quorate.node.workflows.body import Body
+from quorate.node.workflows.driver import Driver
+from quorate.node.workflows.execution import Execution
+from quorate.node.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import (
     CancelRequested,
     Ended,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 import quorate
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.netsim.world.workflows import WHOLE_JOURNAL_BYTES
-from quorate.node.workers.workflows import run
+from quorate.node.workflows import run
 from quorate.scheduling.model.journal import Started
 from quorate.scheduling.model.task import TaskId
 from quorate.testing import Cluster

@@ -14,7 +14,7 @@ from quorate.node.handlers.builtin import builtin_handlers
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.workers.invocation import invoke_handler
+from quorate.node.invocation.calls import invoke_handler
 from quorate.scheduling.model.configs import MODE_BY_HANDLER
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Succeeded
 from tests.node.workers.harness import error_type, make_attempt, pool_harness, value_of

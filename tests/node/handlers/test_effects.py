@@ -30,7 +30,7 @@ from quorate.context import InvalidEffectError, OperationFailedError, OperationT
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import EVENTS_MAX, StagingSettings, verify_child_effects, verify_child_request
 from quorate.node.security.authorization import Permissions
-from quorate.node.workers.pool import _bind_to_attempt
+from quorate.node.workers.pool.pool import _bind_to_attempt
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.effects import (
     CustomEvent,

@@ -8,7 +8,7 @@ from quorate.guards import FenceRejectedError
 from quorate.guards.fence import require_fence
 from quorate.node.handlers.context import Context, current
 from quorate.node.handlers.effects import DEFAULT_STAGING
-from quorate.node.workers.invocation import invoke_handler
+from quorate.node.invocation.calls import invoke_handler
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.options import OnPartition
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Returned, Succeeded, TaskId

@@ -12,9 +12,9 @@ import msgspec
 import pytest
 
 from quorate.node.handlers.registry import HandlerRegistry, HandlerSources
-from quorate.node.workers.ipc import WorkerSettings
-from quorate.node.workers.pool import WorkerPool
-from quorate.node.workers.worker import Worker
+from quorate.node.workers.pool.pool import WorkerPool
+from quorate.node.workers.pool.worker import Worker
+from quorate.node.workers.protocol.messages import WorkerSettings
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Stopping, Succeeded, TaskId
 from tests.node.workers import handlers
@@ -174,7 +174,7 @@ async def pool_harness(
     load = None if registry is None else lambda _on_step: registry
     with tempfile.TemporaryDirectory() as directory, pytest.MonkeyPatch.context() as patch:
         for limit in () if limits_waits else ("WORKER_WAIT_S", "MAX_WAIT_S"):
-            patch.setattr(f"quorate.node.workers.pool.{limit}", math.inf)
+            patch.setattr(f"quorate.node.workers.pool.pool.{limit}", math.inf)
         harness = PoolHarness(Path(directory))
         harness.pool = WorkerPool(sources, WorkerSettings(**settings), harness.on_done, load)
         harness.pool.supervisor.set_lease(float("inf"))

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from quorate.contrib.django.backend import exception_class_path
-from quorate.node.workers.errors import to_task_error
+from quorate.node.invocation.errors import to_task_error
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from quorate.contrib.otel.provider import ProviderSelector
 def test_quorate_works_without_the_extra_and_the_integration_says_how_to_install_it() -> None:
     program = (
         "import sys; sys.modules['opentelemetry'] = None\n"
-        "import quorate.node.workers.child, quorate; quorate.Client().close(); print('imported')\n"
+        "import quorate.node.workers.process.child, quorate; quorate.Client().close(); print('imported')\n"
         "import quorate.contrib.otel"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)

@@ -22,7 +22,7 @@ from quorate.conversion.schema import NODES_MAX, Budget, TypeNode
 from quorate.conversion.untyped import encode_untyped
 from quorate.node.handlers.context import Context
 from quorate.node.handlers.effects import StagingSettings
-from quorate.node.workers.arguments import encode_result, prepare_arguments
+from quorate.node.invocation.arguments import encode_result, prepare_arguments
 from quorate.scheduling.model.declaration import Declaration, Signature, declare, find_mismatch
 from quorate.scheduling.model.task import Attempt, TaskError
 from tests.properties import examples

@@ -9,7 +9,7 @@ from random import randint
 import pytest
 
 import quorate
-from quorate.node.workers.workflows.nondeterminism import describe_changing_call
+from quorate.node.workflows.nondeterminism import describe_changing_call
 from quorate.testing import Cluster
 
 

@@ -8,10 +8,10 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from quorate.node.workers.workflows import body, driver, step_runs
-from quorate.node.workers.workflows.journal import JournalClient
-from quorate.node.workers.workflows.step_runs import StepRun
-from quorate.node.workers.workflows.steps import StepScheduler
+from quorate.node.workflows import body, driver, step_runs
+from quorate.node.workflows.journal import JournalClient
+from quorate.node.workflows.step_runs import StepRun
+from quorate.node.workflows.steps import StepScheduler
 from quorate.scheduling.model.journal import Started
 from quorate.scheduling.workflows.replay import Replay
 from tests.workflows.generated import statements as s

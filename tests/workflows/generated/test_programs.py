@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from quorate.node.handlers.context import Context
-from quorate.node.workers.workflows.body import ChildHandle
+from quorate.node.workflows.body import ChildHandle
 from quorate.scheduling.model.journal import Restart
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed
 from quorate.tasks import find_workflow

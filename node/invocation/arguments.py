@@ -1,0 +1,264 @@
+"""Convert an attempt's JSON arguments to the handler's types, and the handler's return value to JSON.
+
+Invariants:
+- An invalid value is returned as a `TaskError`, which fails the attempt. Only reading or writing a blob can raise.
+- Arguments that a workflow has recorded are never invalid. If they cannot be restored, the task is held.
+- Arguments without `$result` references are not searched for them.
+"""
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from quorate.conversion.blobs import INLINE_BYTES, JOURNALED_INLINE_BYTES, find_blobs, holds_bytes, value_size
+from quorate.conversion.codec import Codec, list_parts, was_validated
+from quorate.conversion.converter import Argument, join_arguments, split_arguments
+from quorate.conversion.plain import ConversionError, convert_named, encode_json, has_marker
+from quorate.conversion.references import is_reference, may_have_references
+from quorate.conversion.restoration import restoring
+from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
+from quorate.node.handlers.context import Context
+from quorate.node.handlers.values import NoRoomError, ValueLostError, ValueStore
+from quorate.node.invocation.errors import sanitize
+from quorate.scheduling.model.declaration import digest_types
+from quorate.scheduling.model.handler import Arguments, BadArguments, Handler
+from quorate.scheduling.model.journal import Hold, Suspend, WorkflowStatus
+from quorate.scheduling.model.task import Attempt, TaskError
+from quorate.scheduling.policy.graph import (
+    MissingResult,
+    NestingTooDeepError,
+    ResultReference,
+    fill_results,
+)
+from quorate.scheduling.workflows.divergence import DivergenceError
+
+RESULT_MARKER = b"$result"
+"""Bytes that show whether JSON arguments may contain a `$result` reference or an escaped key.
+
+Arguments are re-encoded at submission, so JSON escape sequences cannot hide a reference from this search.
+"""
+MESSAGE_MAX = 1_000
+REPEATED_MAX_BYTES = 4 * 1024 * 1024
+"""Limit on the copies of results that repeated references create. One request could otherwise fill the memory."""
+
+HandlerFinder = Callable[[str, str], Handler | None]
+ArgumentReader = Callable[[Argument, bool], Any]
+"""Converts an argument. The flag says whether a workflow has recorded it."""
+
+
+def prepare_arguments(
+    handler: Handler, context: Context, read: ArgumentReader | None = None, values: ValueStore | None = None
+) -> TaskError | Suspend | None:
+    """Set the context's handler, and the arguments with which to call it. Return why the attempt ends instead."""
+    context.definition = handler
+    if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
+        problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
+        return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
+    attempt, values = context.assignment, values or context.open_values()
+    try:
+        context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
+    except ValueLostError as error:
+        context.give_up_if_lost()
+        is_durable = handler.is_workflow or attempt.has_recorded_arguments or attempt.types_digest
+        if not is_durable or isinstance(error, NoRoomError) or context.find_stop_reason():
+            raise
+        return stall("value_lost", f"the arguments are unavailable: {error}")
+    except DivergenceError as error:
+        # The arguments of a step come from the same code.
+        return _make_error("BadArguments", str(error)) if context.origin else stall("diverged", str(error))
+    except (MissingResult, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
+        return _make_error("MissingResult" if isinstance(error, MissingResult) else "BadArguments", str(error))
+    except ConversionError as error:
+        problem = str(error) if isinstance(error, BadArguments) else f"{handler.name}: argument {error}"
+        if attempt.types_digest and attempt.types_digest != digest_types(handler):
+            return stall("diverged", f"the types have changed since the workflow was submitted: {problem}")
+        return _make_error("BadArguments", problem)
+    # Conversion runs user code, such as the `__hash__` method of a key.
+    except Exception as error:  # noqa: BLE001
+        return _make_error("BadArguments", f"{handler.name}: converting the arguments raised {error!r}")
+    return None
+
+
+def stall(hold: Hold, reason: str) -> Suspend:
+    """Return the outcome that holds a task. With one of the `RETRIED_HOLDS`, it is first tried again for a time."""
+    return Suspend(WorkflowStatus(0), None, sanitize(reason, MESSAGE_MAX)[:MESSAGE_MAX], hold)
+
+
+def restore_value(
+    codec: Codec, data: Any, subject: str, *, is_exact: bool = True, validated: set[bytes] | None = None
+) -> tuple[Any, bool]:
+    """Convert data that has been accepted before. Return the value, and whether it has new fields.
+
+    Raises:
+        DivergenceError: The current type cannot hold the same value.
+    """
+    if type(data) in codec.unchanged:
+        return data, False
+    try:
+        with restoring(is_exact=is_exact, validated=validated) as restoration:
+            return convert_named("", codec.decode, data), restoration.has_new_fields
+    # Conversion runs user code, such as the `__hash__` method of a key.
+    except Exception as error:  # noqa: BLE001
+        problem = str(error) if isinstance(error, ConversionError) else repr(error)
+        raise DivergenceError(f"the code can no longer convert {subject}: {problem}") from None
+
+
+def _read_argument(argument: Argument, is_recorded: bool) -> Any:
+    if is_recorded:
+        return restore_value(argument.codec, argument.value, f"the argument `{argument.name}`")[0]
+    return convert_named(argument.name, argument.codec.decode, argument.value)
+
+
+def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read: ArgumentReader | None) -> None:
+    """Replace JSON arguments in place with their values."""
+    converter, is_recorded = handler.converter, attempt.has_recorded_arguments
+    try:
+        handler.check_arguments(arguments)
+    except BadArguments as error:
+        if is_recorded:
+            raise DivergenceError(f"the code no longer accepts the recorded arguments of {error}") from None
+        raise
+    if read is None and not is_recorded:
+        converter.decode_arguments(arguments)
+        return
+    # No annotation of this handler has checked the results of other tasks yet.
+    stored = msgspec.json.decode(attempt.args) if is_recorded and RESULT_MARKER in attempt.args else []
+    unchecked = {each.name for each in converter.locate_arguments(stored) if may_have_references(each.value)}
+    for argument in converter.locate_arguments(arguments):
+        value = (read or _read_argument)(argument, is_recorded and argument.name not in unchecked)
+        argument.container[argument.key] = value
+
+
+def _decode_arguments(
+    attempt: Attempt,
+    handler: Handler,
+    values: ValueStore,
+    find_handler: HandlerFinder | None,
+    read: ArgumentReader | None,
+) -> Arguments:
+    converter, references = handler.converter, None
+    decode = converter.parse
+    if has_marker(attempt.args, RESULT_MARKER):
+        # A result that the arguments do not use may be large, or even lost.
+        results = attempt.results.items()
+        used = {task: result for task, result in results if not find_blobs(result) or task.encode() in attempt.args}
+        attempt = msgspec.structs.replace(attempt, results=used)
+        typed = _decode_results(attempt, values, find_handler) if find_handler else {}
+        references = _References(attempt, typed, partial(values.load, decode=decode))
+        # The tagged form lets a parameter without an annotation receive the result's type.
+        arguments = references.fill(encode_untyped)
+    else:
+        arguments = values.load(attempt.args, decode) if attempt.args else {}
+    if not isinstance(arguments, dict | list):
+        raise BadArguments(f"args: expected a JSON object or array, got {type(arguments).__name__}")
+    _convert_arguments(attempt, handler, arguments, read)
+    # Built-in handlers are meant to work with the JSON form.
+    if references and references.needs_annotations and not handler.name.startswith("builtin."):
+        references = _References(attempt, references.typed, values.load)
+        if type(kept := references.fill(encode_or_keep)) is type(arguments):
+            converter.restore_results(arguments, references.fill(encode_untyped), kept)
+    return arguments
+
+
+def _decode_results(attempt: Attempt, values: ValueStore, find_handler: HandlerFinder) -> dict[str, Any]:
+    """Return those results of dependencies whose annotations this worker knows, as values of the annotated types."""
+    typed: dict[str, Any] = {}
+    for task, (name, version) in attempt.producers.items():
+        if task in attempt.results and (producer := find_handler(name, version)) is not None:
+            # Another version of the producer's code may have returned the result.
+            with contextlib.suppress(ConversionError):
+                typed[task] = producer.converter.decode_result(values.load(attempt.results[task]))
+    return typed
+
+
+class _References:
+    """Replaces the references in an attempt's arguments with results. `typed` has those whose types are known."""
+
+    def __init__(self, attempt: Attempt, typed: dict[str, Any], decode: Callable[[bytes], Any]) -> None:
+        self.needs_annotations = False
+        """Whether a result was left in its JSON form, because it has a type that no tag describes."""
+        self._attempt, self.typed, self._decode = attempt, typed, decode
+        self._results = {str(task): decode(result) for task, result in attempt.results.items()}
+        self._parts: dict[tuple[str, ...], dict[str, Any]] = {}
+
+    def fill(self, encode: Callable[[Any], Any]) -> Any:
+        """Return the arguments with each typed result as `encode` returns it, and the others as they are stored."""
+        # JSON enlarges bytes, so a blob counts twice.
+        results = self._attempt.results.values()
+        left_bytes = REPEATED_MAX_BYTES + sum([2 * value_size(each) - len(each) for each in results])
+
+        def convert(reference: ResultReference, data: Any) -> Any:
+            nonlocal left_bytes
+            if (left_bytes := left_bytes - len(data["value"] if holds_bytes(data) else encode_json(data))) < 0:
+                raise BadArguments(
+                    f"the arguments repeat more than {REPEATED_MAX_BYTES:,} bytes of results; pass each handle once"
+                )
+            try:
+                return data if (part := self._look_up(reference)) is None else encode(part)
+            except ConversionError:
+                self.needs_annotations = True
+                return data
+
+        value = self._decode(self._attempt.args)
+        filled = fill_results(value, self._results, convert)
+        return untag_container(filled) if is_reference(value) else filled
+
+    def _look_up(self, reference: ResultReference) -> Any:
+        """Return the typed value that a reference stands for, or None if it is not known."""
+        value, steps = self.typed.get(reference.name), reference.path.split(".") if reference.path else []
+        for n, step in enumerate(steps):
+            if (place := (reference.name, *steps[:n])) not in self._parts:
+                self._parts[place] = {str(key): part for key, part in (list_parts(value) or {}).items()}
+            if (value := self._parts[place].get(step)) is None:
+                break
+        return value
+
+
+def encode_result(value: object, handler: Handler, context: Context) -> bytes | TaskError:
+    """Return the stored form of the handler's return value."""
+    max_bytes = context.settings.limits.result_bytes
+    may_be_journaled = context.origin is not None or context.parent is not None
+    inline_bytes = JOURNALED_INLINE_BYTES if may_be_journaled else INLINE_BYTES
+    try:
+        data = _convert_result(value, handler, context)
+        result, size = context.open_values().dump(data, max_bytes, inline_bytes=inline_bytes)
+    except OSError:
+        raise
+    # Encoding a user-defined value can raise anything.
+    except Exception as error:  # noqa: BLE001
+        problem = f"{handler.name} returned a {type(value).__name__} that cannot be stored as JSON: {error}"
+        return _make_error("ResultNotSerializable", problem)
+    if size > max_bytes:
+        problem = f"the result of {handler.name} is too large: got {size:,} bytes, expected at most {max_bytes:,}"
+        return TaskError("ResultTooLarge", f"{problem}; return less data or raise `limits.result_bytes`")
+    return result
+
+
+def _convert_result(value: object, handler: Handler, context: Context) -> Any:
+    """Return the JSON form of a result. In a workflow, validators cannot reject what they have accepted before."""
+    converter = handler.converter
+    is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
+    try:
+        return converter.encode_result(value, trusts_records=is_durable)
+    except ConversionError:
+        if not is_durable or not was_validated(converter.codecs.result, value, _list_validated(handler, context)):
+            raise
+    with restoring():
+        return converter.encode_result(value)
+
+
+def _list_validated(handler: Handler, context: Context) -> set[bytes]:
+    if handler.is_workflow and context.workflow is not None:
+        return context.workflow.validated
+    with restoring() as restoration:
+        for argument in handler.converter.locate_arguments(join_arguments(*split_arguments(context.args))):
+            with contextlib.suppress(ConversionError):
+                argument.codec.encode(argument.value, True)
+    return restoration.validated
+
+
+def _make_error(kind: str, message: str) -> TaskError:
+    return TaskError(kind, sanitize(message, MESSAGE_MAX))

@@ -1,0 +1,203 @@
+"""Keeps an attempt that blocks or ends its shared worker from failing the other attempts.
+
+| The attempt | Its neighbours |
+|---|---|
+| Ends the process | Are requeued |
+| Holds the GIL in a synchronous handler or step | Stay until it returns, or has timed out and does not stop |
+| Blocks the event loop, or holds the GIL in an asyncio task or a body | Are evacuated |
+
+An *evacuated* worker keeps only the attempts that are in a synchronous handler or step. The peer abandons and requeues
+the others, and then kills the worker.
+
+Invariants:
+- No attempt fails or uses a retry because a neighbour has ended or stalled its worker.
+- A stall does not count against the timeout of an attempt that it holds up. Pauses that are too short to be seen, which
+  is less than `STALL_S` for a synchronous handler, are like any other competition for the GIL, and do count.
+- A synchronous handler or step that is within its timeout is lost only with a culprit that has exceeded its own.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+
+import structlog
+
+from quorate.node.system.clock import RunningClock
+from quorate.node.workers.pool.culprits import (
+    GIL_MEASUREMENT_S,
+    GilHold,
+    describe_location,
+    find_crashed,
+    find_jobs,
+    read_stack,
+)
+from quorate.node.workers.pool.supervisor import WorkerSupervisor
+from quorate.node.workers.pool.worker import DELAYED_AFTER_S, STALL_S, Worker, WorkerJob
+from quorate.node.workers.protocol.shared_state import Activity
+from quorate.scheduling.model.task import Returned
+
+MAX_EXTENSION_S = 2.0
+"""How far a delay may postpone a timeout, because the cluster revokes an attempt that is five seconds overdue.
+
+An attempt that was delayed for longer is requeued at that point.
+"""
+AT_REST_S = 0.25
+"""An attempt is abandoned when it has not executed for this long, so that an outcome that it has sent arrives first."""
+DUMP_S = 0.15
+"""The time that a worker has to write its stacks."""
+
+log = structlog.get_logger("quorate.workers")
+
+
+class Containment:
+    """Watches the shared workers. `on_abandoned` receives each attempt that an evacuation moves, and the reason."""
+
+    def __init__(
+        self,
+        supervisor: WorkerSupervisor,
+        clock: RunningClock,
+        unresponsive_s: float,
+        on_abandoned: Callable[[WorkerJob, str], None],
+    ) -> None:
+        self._supervisor = supervisor
+        self._clock = clock
+        self._unresponsive_s = unresponsive_s
+        self._on_abandoned = on_abandoned
+
+    def check(self, now: float, elapsed_s: float) -> None:
+        for worker in self._supervisor.workers:
+            if not worker.ready or worker.isolated or worker.kill_reason or worker.stop_deadline is not None:
+                continue
+            worker.watch.sample(elapsed_s)
+            for job in find_jobs(worker, [each for each in worker.watch.activities if not each.kind.must_yield]):
+                job.executed_at = now
+            _record_delays(worker, now, elapsed_s)
+            if worker.is_gil_held:
+                self._check_gil(worker, now)
+            else:
+                worker.watch.gil_hold = None
+                self._check_loop(worker, now)
+            if worker.evacuation_reason:
+                self._evacuate(worker, now)
+
+    def _check_gil(self, worker: Worker, now: float) -> None:
+        if (hold := worker.watch.gil_hold) is None:
+            worker.watch.gil_hold = GilHold(worker.pid, worker.watch.activities, now)
+            return
+        if now - hold.began_at < GIL_MEASUREMENT_S:
+            return
+        holders = find_jobs(worker, hold.find_holders(now))
+        for job in worker.running_jobs:
+            if list(holders) != [job] and worker.has_neighbours:
+                job.delayed_s = max(job.delayed_s, min(worker.threads_silent_s, now - job.started_at))
+        is_timed_out = any(job.cancelled == "timeout" for job in holders)
+        if not is_timed_out and not self._is_overdue(worker, worker.silent_s, now):
+            return
+        if worker.dumped_at < hold.began_at:
+            worker.dump_stacks(now)
+        if now - worker.dumped_at < DUMP_S:
+            return
+        _blame(worker, holders or dict.fromkeys(worker.running_jobs), "held the GIL")
+        if holders and all(self._clock.now() >= job.stuck_at for job in holders):
+            self._supervisor.kill(worker, "a handler held the GIL and did not stop")
+        elif any(activity.kind.must_yield for activity in holders.values()):
+            self._begin_evacuation(worker, "a handler held the GIL")
+        else:
+            self._supervisor.retire(worker, "a handler holds the GIL")
+
+    def _check_loop(self, worker: Worker, now: float) -> None:
+        watch = worker.watch
+        blocked_s = max(watch.loop_blocked_s, worker.silent_s)
+        if blocked_s < STALL_S or worker.evacuation_reason or not self._is_overdue(worker, blocked_s, now):
+            return
+        # A task that has only just begun is not the cause. That may be a callback, or many tasks that each take long.
+        blockers = find_jobs(worker, [watch.on_loop] if watch.on_loop and watch.loop_blocked_s >= STALL_S / 2 else [])
+        loop_users = [job for job in worker.running_jobs if job.is_async or job.is_workflow]
+        _blame(worker, blockers or dict.fromkeys(loop_users), "blocked the event loop")
+        if worker.is_process:
+            self._begin_evacuation(worker, "a handler blocked the event loop")
+
+    def _is_overdue(self, worker: Worker, stalled_s: float, now: float) -> bool:
+        """Return whether a stall has reached `unresponsive_s`, or the timeout of an attempt that it has held up."""
+        return stalled_s >= self._unresponsive_s or any(
+            job.delayed_s >= MAX_EXTENSION_S and job.is_due(now, MAX_EXTENSION_S) for job in worker.running_jobs
+        )
+
+    def _begin_evacuation(self, worker: Worker, reason: str) -> None:
+        worker.evacuation_reason = worker.evacuation_reason or reason
+        self._supervisor.retire(worker, reason)
+
+    def _evacuate(self, worker: Worker, now: float) -> None:
+        not_executing = [job for job in worker.running_jobs if now - job.executed_at >= AT_REST_S]
+        movable = [job for job in not_executing if not job.fault]
+        worker.has_victims |= bool(movable) or any(not job.fault for job in worker.stopping.values())
+        if len(not_executing) == len(worker.running_jobs):
+            # Victims keep their connections and child processes for as long as their worker lives. A culprit without
+            # victims may finish, which saves running it again, unless its worker would prevent the start of another.
+            if worker.has_victims or self._supervisor.is_near_limit:
+                self._supervisor.kill(worker, worker.evacuation_reason)
+            return
+        for job in movable:
+            worker.state.abandon(job.slot)
+        executing = {activity.slot for activity in worker.state.activities()}
+        for job in movable:
+            if job.slot not in executing:
+                self._on_abandoned(job, f"the worker process was replaced because {worker.evacuation_reason}")
+
+
+def _record_delays(worker: Worker, now: float, elapsed_s: float) -> None:
+    """Credit the attempts that wait for a stalled event loop with the time. `_check_gil` credits the others."""
+    watch = worker.watch
+    # Shorter pauses are ordinary work. A longer one counts from its beginning.
+    stalled_s = max(watch.loop_blocked_s, worker.silent_s)
+    delay_s = elapsed_s if watch.is_delaying else stalled_s
+    watch.is_delaying = stalled_s >= DELAYED_AFTER_S
+    if not watch.is_delaying or not worker.has_neighbours:
+        return
+    possible_causes = find_jobs(worker, watch.activities if watch.on_loop is None else [watch.on_loop])
+    for job in worker.running_jobs:
+        if job not in possible_causes and (job.is_async or job.is_workflow or job.executed_at < now):
+            job.delayed_s += min(delay_s, now - job.started_at)
+
+
+# --- Blame ---
+
+
+def blame_for_exit(worker: Worker) -> None:
+    """Find the attempts that have ended a worker, unless the peer has killed it for a known fault."""
+    jobs = [*worker.jobs.values(), *worker.stopping.values()]
+    has_known_cause = worker.kill_reason and (worker.evacuation_reason or any(job.next_group_size for job in jobs))
+    if not has_known_cause:
+        suspects = find_crashed(worker) or dict.fromkeys(worker.running_jobs)
+        _blame(worker, suspects, "was running when the worker ended")
+
+
+def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault: str) -> None:
+    """Log the attempts that may be at fault, and decide where they run next if they are lost."""
+    if len(suspects) != 1:
+        _bisect(worker, suspects)
+        return
+    [(job, activity)] = suspects.items()
+    job.next_group_size = 1
+    if job.fault == fault:
+        return
+    job.fault = fault
+    if activity is not None:
+        # A worker that is dead or cannot run any thread has dumped its stacks instead of sending them.
+        is_dumped = worker.is_gil_held or worker.has_exited
+        job.fault_stack = read_stack(worker, activity.thread) if is_dumped else worker.watch.loop_stack
+    task, handler = job.attempt.task, job.attempt.handler
+    log.error("culprit_found", task=task, handler=handler, fault=fault, pid=worker.pid, stack=job.fault_stack)
+
+
+def _bisect(worker: Worker, suspects: Collection[WorkerJob]) -> None:
+    if not all(job.next_group_size for job in suspects):
+        handlers = sorted({job.attempt.handler for job in suspects})
+        log.warning("culprit_unknown", pid=worker.pid, suspects=len(suspects), handlers=handlers)
+    for job in suspects:
+        job.next_group_size = max(1, len(suspects) // 2)
+
+
+def requeue_lost(job: WorkerJob, reason: str) -> Returned:
+    """Return the outcome of an attempt that has lost its worker, but does not fail."""
+    if job.fault:
+        reason = f"{reason}; this attempt {job.fault}{describe_location(job.fault_stack)}"
+    return Returned(reason, job.next_group_size)

@@ -1,0 +1,831 @@
+"""A peer's worker pool, which assigns attempts to workers and reports their outcomes.
+
+Estimates of how long handlers take decide how many attempts to prefetch and which ones need a core.
+
+Invariants:
+- Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
+- At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
+  For a synchronous workflow, this counts its steps. Those of async workflows share the threads that are left.
+- The end of a worker fails an attempt only if the attempt was isolated. Attempts that ran in a shared worker are
+  requeued without using a retry. `Containment` decides which of them are suspects.
+- An attempt that cannot start within `MAX_WAIT_S` is returned as one that has not started.
+- An outcome is reported only when the handler has stopped, except for an in-process handler at shutdown. Before that, a
+  timeout or cancellation is reported as `Stopping`. After a timeout, the handler's own outcome is discarded.
+"""
+
+import asyncio
+import math
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import partial
+
+import msgspec
+import structlog
+
+from quorate.consensus.protocol.commands import Acquire, AppendJournal, Refused, Release, Unknown, Withdraw
+from quorate.consensus.protocol.handler_rpc import (
+    AwaitGrant,
+    FetchBlob,
+    FindTask,
+    GetDefaults,
+    GetValue,
+    ReadJournal,
+    RpcRequest,
+    RpcResponse,
+)
+from quorate.consensus.protocol.ports import ISOLATED_TASK
+from quorate.consensus.protocol.telemetry import Progress
+from quorate.node.handlers.effects import verify_child_effects, verify_child_request
+from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
+from quorate.node.invocation.interruption import CLEANUP_S, join_stack, timeout_error
+from quorate.node.system.clock import RunningClock
+from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
+from quorate.node.task_logs.files import LogId
+from quorate.node.workers.pool.containment import MAX_EXTENSION_S, Containment, blame_for_exit, requeue_lost
+from quorate.node.workers.pool.culprits import describe_location
+from quorate.node.workers.pool.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
+from quorate.node.workers.pool.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
+from quorate.node.workers.pool.workflow_cache import CachedWorkflows
+from quorate.node.workers.protocol.messages import (
+    DELIVERIES_MAX,
+    STUCK_STEP,
+    AttemptFinished,
+    AttemptInterrupted,
+    AttemptStack,
+    FromWorker,
+    HandlerRequest,
+    HandlerResponse,
+    JournalNews,
+    LogFailure,
+    LogGrown,
+    ProgressUpdate,
+    SignalAttempt,
+    WorkerSettings,
+)
+from quorate.scheduling.model.hooks import OutboxDelivery
+from quorate.scheduling.model.journal import JournalPage
+from quorate.scheduling.model.task import (
+    Attempt,
+    AttemptOutcome,
+    Failed,
+    Returned,
+    Stopping,
+    Succeeded,
+    TaskError,
+    TaskId,
+)
+from quorate.scheduling.model.types import trace_log_fields
+
+MEAN_WEIGHT = 1 / 8
+CPU_BOUND_MS = 5.0
+"""A handler that uses this much CPU time is worth a core of its own. This is Python's default GIL switch interval."""
+PREFETCH_MS = 10.0
+"""Milliseconds of work to claim in advance for each thread.
+
+This keeps threads busy while the next claim is being committed, but is small enough to leave work for idle peers.
+"""
+MAX_PREFETCH = 256
+SHORT_WORK_MS = 25.0
+"""The run time of the tasks that a peer keeps for itself when it accepts them. Any more work is spread."""
+MAX_SHORT_TASKS = 32
+OVERDUE_MS = 10.0
+"""An attempt that exceeds its estimate by this much is long. It is less than the time for which clients hold calls."""
+
+
+@dataclass(slots=True)
+class HandlerEstimate:
+    """Exponentially weighted moving averages of elapsed and CPU time, initialized with the first sample."""
+
+    ran_ms: float | None = None
+    cpu_ms: float = 0.0
+
+    def add(self, ran_ms: float, cpu_ms: float) -> None:
+        if self.ran_ms is None:
+            self.ran_ms, self.cpu_ms = ran_ms, cpu_ms
+        else:
+            self.ran_ms += MEAN_WEIGHT * (ran_ms - self.ran_ms)
+            self.cpu_ms += MEAN_WEIGHT * (cpu_ms - self.cpu_ms)
+
+    @property
+    def may_need_core(self) -> bool:
+        """Whether the handler is CPU-bound, or has not finished on this peer yet."""
+        return self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS
+
+    @property
+    def short_count(self) -> int:
+        """The number of attempts that together still count as short. It is 0 for an unknown or CPU-bound handler."""
+        if self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS:
+            return 0
+        return int(SHORT_WORK_MS / max(self.ran_ms, SHORT_WORK_MS / MAX_SHORT_TASKS))
+
+
+BUSY_CHECK_S = 0.05
+RECOVERY_CHECK_S = 0.25
+"""Intervals between checks while there are attempts, and while a worker is starting, stopping or silent."""
+NO_PROGRESS_S = 1.0
+"""Attempts that wait for a thread are returned to the cluster if no attempt has finished for this long."""
+WORKER_WAIT_S = 1.0
+"""An attempt is returned to the cluster if it has waited this long for a worker to start."""
+MAX_WAIT_S = 2.0
+"""An attempt that has not started after this long is returned in any case.
+
+The cluster measures the timeout from the claim, so this wait and `MAX_EXTENSION_S` must fit into its grace period.
+"""
+STACK_WAIT_S = 0.5
+"""How long the pool waits for the stack of a handler that it has asked to stop."""
+CANCEL_GRACE_S = 2.0
+"""At shutdown, handlers that have not finished in time are cancelled and have this long to react."""
+SIGNAL_GRACE_S = 1.0
+"""Time for a stop signal that reached a worker to reach the peer too."""
+FAILURES_MAX = 1_000
+"""The number of failures, each with a truncated error, that may wait for a worker. The peer logs any others itself."""
+NO_ESTIMATE = HandlerEstimate()
+
+OnDone = Callable[[TaskId, int, AttemptOutcome | Stopping], None]
+RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
+
+log = structlog.get_logger("quorate.workers")
+
+
+@dataclass(eq=False, repr=False)
+class WorkerPool:
+    """The pool of one peer. It must be created on the event-loop thread."""
+
+    sources: HandlerSources
+    """What a worker process imports."""
+    settings: WorkerSettings
+    on_done: OnDone
+    load_local: RegistryLoader | None = None
+    """Imports handlers to run in threads of this process. Only those with `isolation="process"` then use processes."""
+
+    def __post_init__(self) -> None:
+        self.manifest = HandlerManifest()
+        """The handlers of the newest worker. It is empty until a worker has started."""
+        self.is_stopping = False
+        self.peer_problem = ""
+        """A reason other than its workers why the peer must not start attempts."""
+        self.max_jobs = self.settings.max_threads + self.settings.max_async + 2 * MAX_PREFETCH
+        """Hard limit on queued and running attempts. Further attempts are returned to the cluster."""
+        self.request_listener: RpcListener = lambda _request, reply: reply(Unknown("the pool has no peer"))
+        """Handles the RPC requests of running handlers."""
+        self.manifest_listener: Callable[[], None] = lambda: None
+        """Called when the first worker has started, and when a later one has different handlers."""
+        self.log_size_listener: Callable[[LogId, int], None] = lambda _log, _size_bytes: None
+        """Called when a worker has created or extended the log of an attempt."""
+        self.activity_listener: Callable[[], None] = lambda: None
+        """Called when the pool stops being idle."""
+        self.find_next_schedule_s: Callable[[], float] = lambda: math.inf
+        """Returns the seconds until a schedule of the cluster is next due."""
+        self.is_still_running: Callable[[TaskId], bool] = lambda _task: False
+        """Returns whether a task's handler has outlived an earlier peer, so that its next attempt must wait."""
+        self.clock = RunningClock()
+        """Measures the time that handlers and workers have to stop."""
+        self.supervisor = WorkerSupervisor(self)
+        self._containment = Containment(self.supervisor, self.clock, self.settings.unresponsive_s, self.on_attempt_lost)
+        self.workflows = CachedWorkflows(self.settings)
+        self._loop = asyncio.get_running_loop()
+        self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
+        """Attempts whose outcome has not been reported yet, in the order in which `progress_at` was set."""
+        self._queue: list[WorkerJob] = []
+        """Attempts that have no worker yet."""
+        self._deliveries: deque[OutboxDelivery] = deque(maxlen=DELIVERIES_MAX)
+        """Outbox deliveries that have not been sent to a worker yet."""
+        self._failures: deque[LogFailure] = deque()
+        """Failures that wait for a responsive worker to log them."""
+        self._async_jobs = 0
+        self._awaiting_start: set[str] = set()
+        """The handlers whose attempts were returned during a slow start. A new claim would only be returned again."""
+        self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
+        self._overall = HandlerEstimate()
+        self._progress_at = self._checked_at = time.monotonic()
+        self._check_timer: asyncio.TimerHandle | None = None
+        self._check_interval_s = RECOVERY_CHECK_S
+        self._dispatch_scheduled = False
+        self._reported = asyncio.Event()
+
+    async def open(self, wait_s: float | None = None) -> None:
+        """Start the first worker. See `WorkerSupervisor.start`."""
+        self._schedule_check()
+        await self.supervisor.start(wait_s)
+
+    # --- The interface that the peer uses ---
+
+    def start(self, attempt: Attempt) -> None:
+        traits = self.manifest.find(attempt.handler, attempt.version)
+        if traits is None or self._unavailable_reason():
+            self._loop.call_soon(self.on_done, attempt.task, attempt.fence, self._reject(attempt, traits))
+            return
+        isolated = traits.isolated or (attempt.group_size == 1 and self.load_local is None)
+        shares_threads = not (isolated or traits.is_async)
+        may_need_core = shares_threads and self._estimates.get(attempt.handler, NO_ESTIMATE).may_need_core
+        job = WorkerJob(attempt, traits.is_async, isolated, may_need_core, traits.is_workflow)
+        job.is_isolated_suspect = isolated and not traits.isolated
+        if self._thread_jobs < self.settings.max_threads:
+            self._progress_at = job.queued_at
+        self._jobs[job.key] = job
+        self._async_jobs += not job.needs_thread
+        self._queue.append(job)
+        self._schedule_dispatch()
+        if self._check_interval_s != BUSY_CHECK_S:
+            self._schedule_check()
+
+    def _reject(self, attempt: Attempt, traits: HandlerTraits | None) -> AttemptOutcome:
+        if traits is not None:
+            return Returned(self._unavailable_reason(), has_started=False)
+        if self.manifest.find(attempt.handler) is not None:
+            # The cluster may have an outdated list of this peer's handler versions.
+            return Returned(f"this peer has no version {attempt.version} of {attempt.handler}", has_started=False)
+        message = f"this peer has no handler {attempt.handler!r}; see `modules` in its cluster file"
+        return self._fail(attempt, TaskError("UnknownHandler", message))
+
+    def cancel(self, task: TaskId, fence: int) -> None:
+        if (job := self._jobs.get((task, fence))) is not None:
+            self._signal(job, cancelled="cancelled")
+
+    def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
+        if (job := self._jobs.get((task, fence))) is None:
+            return
+        if not job.started_at:  # The attempt may still move to another worker, which reads what this page omits.
+            job.attempt = msgspec.structs.replace(job.attempt, journal=page)
+        if job.worker is not None:
+            job.worker.send(JournalNews(job.slot, page))
+            self._schedule_dispatch()
+
+    def evict(self, task: TaskId) -> None:
+        self.workflows.cache.evict(task, "stale")
+        self._schedule_dispatch()
+
+    def find_progress(self, task: TaskId, fence: int) -> Progress | None:
+        job = self._jobs.get((task, fence))
+        return None if job is None else job.progress
+
+    def notify_lease_lost(self) -> None:
+        for job in self._jobs.values():
+            self._signal(job, lost=True)
+
+    def _signal(self, job: WorkerJob, *, cancelled: str = "", lost: bool = False) -> None:
+        job.cancelled, job.lost = job.cancelled or cancelled, job.lost or lost
+        if job.cancelled:
+            job.stopped_at = min(job.stopped_at, self.clock.now())
+            job.stuck_at = job.stopped_at + CLEANUP_S
+        if job.worker is not None:
+            job.worker.send(SignalAttempt(job.slot, job.cancelled, job.lost))
+        self._schedule_dispatch()
+
+    # --- Capacity ---
+
+    @property
+    def problem(self) -> str:
+        """The reason why the peer cannot run tasks, or "" if it can."""
+        return self.peer_problem or self.supervisor.problem
+
+    @property
+    def slots(self) -> int:
+        """The total number of attempts that the pool should hold, running or queued."""
+        if self._unavailable_reason():
+            return 0
+        async_slots = self.settings.max_async if self.manifest.has_async else 0
+        return self.settings.max_threads + self._prefetch(self._overall) + async_slots
+
+    def slots_for(self, handler: str) -> int:
+        """Return how many attempts the pool may hold in total if the next one has this handler."""
+        if self._unavailable_reason() or handler in self._awaiting_start:
+            return 0
+        traits = self.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
+        if traits.isolated and self.supervisor.isolation_problem:
+            return 0
+        if traits.is_async and not traits.isolated:
+            return self._thread_jobs + self.settings.max_async
+        slots = self._async_jobs + self.settings.max_threads
+        if handler == ISOLATED_TASK:
+            # Culprits tend to run until their timeout, so they get only half of the threads.
+            suspects = sum([job.is_isolated_suspect for job in self._jobs.values()])
+            return min(slots, len(self._jobs) - suspects + max(1, self.settings.max_threads // 2))
+        return slots if traits.isolated else slots + self._prefetch(self._estimates.get(handler, NO_ESTIMATE))
+
+    def short_slots_for(self, handler: str) -> int:
+        """Return how many attempts of a handler count as short. None does once an attempt here has proved long."""
+        if (oldest := next(iter(self._jobs.values()), None)) is not None:
+            expected_ms = self._estimates.get(oldest.attempt.handler, NO_ESTIMATE).ran_ms or 0.0
+            if (time.monotonic() - oldest.progress_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
+                return 0
+        return min(self._estimates.get(handler, NO_ESTIMATE).short_count, self.slots_for(handler))
+
+    @property
+    def _thread_jobs(self) -> int:
+        return len(self._jobs) - self._async_jobs
+
+    def _prefetch(self, estimate: HandlerEstimate) -> int:
+        """Return how many attempts to prefetch, or 0 if tasks are slow or their duration is unknown."""
+        if estimate.ran_ms is None:
+            return 0
+        threads = self.settings.max_threads
+        # Time without progress on any thread reveals slow tasks before the average does.
+        stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self._thread_jobs >= threads else 0.0
+        pace_ms = max(estimate.ran_ms, stalled_ms, PREFETCH_MS / MAX_PREFETCH)
+        return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))
+
+    def _unavailable_reason(self) -> str:
+        if self.is_stopping:
+            return "draining"
+        if len(self._jobs) >= self.max_jobs:
+            return "full"
+        return "no_worker" if self.problem else ""
+
+    # --- Assignment ---
+
+    def _schedule_dispatch(self) -> None:
+        """Assign attempts and send messages in the next iteration of the event loop, as one batch per worker."""
+        if not self._dispatch_scheduled:
+            self._dispatch_scheduled = True
+            self._loop.call_soon(self._dispatch)
+
+    def _dispatch(self) -> None:
+        self._dispatch_scheduled = False
+        workers, max_threads = self.supervisor.workers, self.settings.max_threads
+        free_threads = max(0, max_threads - sum([worker.thread_limit for worker in workers]))
+        for worker in workers:
+            # Prefetched attempts have waited longer than those in the queue.
+            granted = min(free_threads, worker.thread_jobs - worker.thread_limit)
+            worker.thread_limit += granted
+            free_threads -= granted
+        if self._queue:
+            self._assign_queue(free_threads)
+        if self._deliveries and (receiver := _choose_shared(self.supervisor.serving(isolated=False))):
+            while self._deliveries:
+                receiver.send(self._deliveries.popleft())
+        if self._failures:
+            self._send_failures()
+        hosts = [worker for worker in workers if worker.async_workflows and not worker.isolated]
+        spare_threads = max_threads - sum([worker.thread_limit for worker in workers]) if hosts else 0
+        for worker in hosts:
+            worker.step_limit = max(1, worker.thread_limit + spare_threads // len(hosts))
+        for worker in workers:
+            worker.flush()
+
+    def _assign_queue(self, free_threads: int) -> None:
+        queue = self._take_queue()
+        free_async = self.settings.max_async - self._async_jobs + sum([not job.needs_thread for job in queue])
+        may_prefetch, waiting_for_isolated = True, 0
+        serving = self.supervisor.serving(isolated=False)
+        waiting_namespaces: set[str] = set()
+        for job in queue:
+            if job.stop_reason:
+                self._report(job, Returned(job.stop_reason, has_started=False))
+                continue
+            worker = None
+            shared, is_fixed = self._select_shared(job, serving)
+            if not shared and self._is_grouped_suspect(job):
+                self.supervisor.request_for_suspects()
+            elif serving and not shared and not job.isolated:
+                waiting_namespaces.add(job.attempt.namespace)
+            elif not job.needs_thread:
+                worker = _choose_shared(shared) if free_async > 0 else None
+                free_async -= 1
+            elif free_threads > 0:
+                wants_own_core = job.may_need_core and not is_fixed and self.supervisor.can_grow(len(shared))
+                worker = self.supervisor.find_isolated(job) if job.isolated else _choose_shared(shared, wants_own_core)
+                # An attempt that waits for an isolated worker keeps its thread, so that others cannot starve it.
+                free_threads -= worker is not None or job.isolated
+                waiting_for_isolated += worker is None and job.isolated
+                if worker is not None:
+                    worker.thread_limit += 1
+            elif may_prefetch:
+                if not job.isolated and not job.may_need_core:
+                    worker = _choose_shared([each for each in shared if each.thread_limit or is_fixed])
+                # Later attempts must not overtake one that waits for a thread.
+                may_prefetch = worker is not None and not waiting_for_isolated
+            if worker is None:
+                self._queue.append(job)
+            else:
+                self._assign(job, worker)
+        self.supervisor.request_isolated(waiting_for_isolated)
+        if waiting_namespaces:
+            self.supervisor.request_shared(len(waiting_namespaces))
+
+    def _take_queue(self) -> list[WorkerJob]:
+        """Remove and return the queued attempts in order, except those that wait for an earlier handler to return."""
+        queue = sorted(self._queue, key=lambda job: -max(0, job.attempt.priority))
+        self._queue = []
+        taken: list[WorkerJob] = []
+        for job in queue:
+            must_wait = self.is_still_running(job.attempt.task) and not job.stop_reason
+            (self._queue if must_wait else taken).append(job)
+        return taken
+
+    def _is_grouped_suspect(self, job: WorkerJob) -> bool:
+        """Return whether an attempt is a suspect that shares a worker with other suspects."""
+        return job.attempt.group_size > 1 and not job.isolated and self.load_local is None
+
+    def _select_shared(self, job: WorkerJob, serving: list[Worker]) -> tuple[list[Worker], bool]:
+        """Return the shared workers that may take an attempt, and whether it cannot wait for a better one."""
+        if self._is_grouped_suspect(job):
+            return self.supervisor.select_for_suspect(job), True
+        holder = self.workflows.find_worker(job) if job.is_workflow else None
+        if holder is not None and not holder.for_suspects:
+            return [holder], True
+        return self.supervisor.select_shared(job, serving), False
+
+    def _assign(self, job: WorkerJob, worker: Worker) -> None:
+        if job.is_workflow:
+            self.workflows.on_assigned(job, worker)
+        worker.assign(job)
+        self.supervisor.on_assigned(worker, job)
+
+    def _take_back(self, job: WorkerJob) -> bool:
+        """Move an attempt that has not started from its worker to the queue. Return False if it has started."""
+        if (worker := job.worker) is not None:
+            if not worker.state.revoke(job.slot):
+                return False
+            worker.detach(job)
+            self._queue.append(job)
+        return True
+
+    def _return_waiting(self, jobs: Iterable[WorkerJob], reason: str) -> None:
+        """Return those of the attempts that have not started to the cluster."""
+        returned = dict.fromkeys([job for job in list(jobs) if self._take_back(job)])
+        if returned:
+            # An attempt that has neither a worker nor a place in the queue waits in `_report_signalled_failure`.
+            unstarted = set(self._queue)
+            self._queue = [job for job in self._queue if job not in returned]
+            for job in returned:
+                self._report(job, Returned(job.stop_reason or reason, has_started=job not in unstarted))
+
+    # --- Events from the supervisor ---
+
+    def on_workers_changed(self) -> None:
+        if self._check_interval_s == IDLE_INTERVAL_S and not self.is_stopping and not self.is_idle:
+            self._schedule_check()
+        self._dispatch()
+
+    def on_worker_ready(self) -> None:
+        self._awaiting_start.clear()
+
+    def on_manifest(self, manifest: HandlerManifest) -> None:
+        self.manifest = manifest
+        self._estimates.clear()
+        self.manifest_listener()
+
+    def on_finished(self, worker: Worker, message: AttemptFinished) -> None:
+        job = worker.release_slot(message.slot)
+        if job is None:
+            return
+        self._awaiting_start.discard(job.attempt.handler)  # The next attempt can take this one's place.
+        if message.workflow is not None:
+            self.workflows.on_finished(job, worker, message.workflow)
+        outcome = self._end_at_timeout(job) if job.cancelled == "timeout" else message.outcome
+        if _may_have_timed_out_in_stall(job, outcome):
+            outcome = Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", worker.half_size)
+        elif isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
+            outcome = Returned(outcome.reason, worker.half_size)  # Any attempt may have cancelled this one.
+        if message.ran_ms:
+            self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
+        if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
+            # User code could have bypassed the validation in the worker.
+            denial = verify_child_effects(job.attempt, self.settings.staging, outcome.staged, outcome.effects)
+            if denial:
+                outcome = self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
+        if job.cancelled or not (message.signalled and isinstance(outcome, Failed)):
+            self._report(job, outcome)
+        elif self.is_stopping:
+            self._report(job, Returned("draining"))
+        else:
+            # If the peer begins to stop in the meantime, `drain` requeues the attempt.
+            self._loop.call_later(SIGNAL_GRACE_S, self._report_signalled_failure, job, outcome)
+
+    def _report_signalled_failure(self, job: WorkerJob, failure: Failed) -> None:
+        """Treat a signal that was not a shutdown like a crash, because the handler itself may send it every time."""
+        if self._jobs.get(job.key) is job:
+            is_suspect = job.attempt.fence and not job.isolated
+            self._report(job, Returned("the worker process received a signal", group_size=1) if is_suspect else failure)
+
+    def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
+        handler = job.attempt.handler
+        if not worker.saturated and cpu_ms < SATURATED_CPU * ran_ms:
+            # The attempt spent most of its time waiting, and not for the GIL, so the handler can share a core.
+            cpu_ms = 0.0
+            if job.may_need_core:
+                self._stop_waiting_for_core(handler)
+        if job.needs_thread:
+            self._progress_at = time.monotonic()
+            self._overall.add(ran_ms, cpu_ms)
+        self._estimates[handler].add(ran_ms, cpu_ms)
+
+    def _stop_waiting_for_core(self, handler: str) -> None:
+        for waiting in self._queue:
+            waiting.may_need_core &= waiting.attempt.handler != handler
+
+    def _on_request(self, worker: Worker, message: HandlerRequest) -> None:
+        def reply(response: RpcResponse) -> None:
+            worker.send(HandlerResponse(message.number, response))
+            self._schedule_dispatch()
+
+        def reply_to_write(job: WorkerJob, response: RpcResponse) -> None:
+            self._note_progress(job, time.monotonic())
+            reply(response)
+
+        job = self._jobs.get((message.task, message.fence))
+        if job is None and message.fence:
+            # A stopping attempt may still release its locks. The cluster rejects its other writes.
+            job = next((each for each in worker.stopping.values() if each.key == (message.task, message.fence)), None)
+        if job is None or job.worker not in (worker, None) or (job.worker is None and not job.cancelled):
+            reply(Refused("stale_fence", "the handler's context can no longer be used, because this attempt has ended"))
+        elif denial := verify_child_request(job.attempt, self.settings.staging, message.request):
+            reply(Refused("forbidden", denial, "namespace"))
+        elif isinstance(message.request, AppendJournal):
+            self._note_progress(job, math.inf)
+            job.step_timeout_ms, job.delayed_s = message.request.step_timeout_ms, 0.0
+            self.request_listener(_bind_to_attempt(job.attempt, message.request), partial(reply_to_write, job))
+        else:
+            self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
+
+    def _note_progress(self, job: WorkerJob, at: float) -> None:
+        if self._jobs.get(key := job.key) is job:
+            job.progress_at = at
+            self._jobs[key] = self._jobs.pop(key)
+
+    def on_attempt_message(self, worker: Worker, message: FromWorker) -> None:
+        match message:
+            case HandlerRequest():
+                self._on_request(worker, message)
+            case LogGrown(log_id, size_bytes):
+                self.log_size_listener(log_id, size_bytes)
+            case ProgressUpdate(task, fence) if (job := self._jobs.get((task, fence))) and job.worker is worker:
+                job.progress = message.progress
+            case AttemptStack(slot, reason, stack) if job := worker.jobs.get(slot):
+                job.cancelled, job.stack = job.cancelled or reason, stack
+                job.stuck_at = self.clock.now() + (0.0 if reason == STUCK_STEP else CLEANUP_S)
+                self._report_stopping(worker, job)
+            case AttemptInterrupted(slot):
+                self.supervisor.drain(worker, "a handler was interrupted")
+                if job := worker.jobs.get(slot) or worker.stopping.get(slot):
+                    job.stuck_at = self.clock.now() + CLEANUP_S
+                for waiting in list(worker.jobs.values()) if worker.is_draining else ():
+                    self._take_back(waiting)
+
+    def on_worker_lost(self, worker: Worker, description: str) -> None:
+        self.workflows.on_worker_lost(worker)
+        if not self.is_stopping and not worker.has_lost_server:
+            blame_for_exit(worker)
+        self._release_stopping(worker)
+        for job in list(worker.jobs.values()):
+            if not self._take_back(job):
+                self.on_attempt_lost(job, f"the worker process {description}")
+
+    def on_attempt_lost(self, job: WorkerJob, reason: str) -> None:
+        """Report a started attempt that can execute no more code, because its worker has ended or abandoned it."""
+        assert job.worker is not None
+        ran_ms = round((time.monotonic() - job.started_at) * 1000)
+        is_at_fault = job.isolated and not job.worker.has_lost_server
+        job.worker.detach(job)
+        if job.cancelled == "timeout" and not job.was_cut_short and (job.isolated or not job.attempt.fence):
+            self._report(job, self._end_at_timeout(job))
+        elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.is_stopping:
+            self._report(job, Returned(job.stop_reason if is_stopped else "draining"))
+        elif is_at_fault:
+            error = TaskError("ProcessDied", reason + describe_location(job.fault_stack), traceback=job.fault_stack)
+            self._report(job, self._fail(job.attempt, error, ran_ms))
+        elif job.attempt.fence:
+            self._report(job, requeue_lost(job, reason))
+        else:
+            # The attempt runs without a quorum, so the cluster can neither requeue it nor record a suspicion.
+            self._forget(job)
+            group_size = job.next_group_size or job.attempt.group_size
+            self.start(msgspec.structs.replace(job.attempt, group_size=group_size))
+
+    def _release_stopping(self, worker: Worker) -> None:
+        while worker.stopping:
+            _, job = worker.stopping.popitem()
+            self._report(job, job.timeout_outcome or Returned(job.stop_reason))
+
+    # --- Reporting ---
+
+    def _report(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
+        self._forget(job)
+        self.on_done(job.attempt.task, job.attempt.fence, outcome)
+        if self.is_stopping:
+            self._reported.set()
+
+    def _forget(self, job: WorkerJob) -> None:
+        if self._jobs.get(key := job.key) is job:
+            del self._jobs[key]
+            self._async_jobs -= not job.needs_thread
+
+    def _report_stopping(self, worker: Worker, job: WorkerJob) -> None:
+        """Give up the slot of an attempt whose handler is still running, and report its timeout or its stack."""
+        worker.detach(job)
+        worker.stopping[job.slot] = job
+        self._forget(job)
+        if job.cancelled == "timeout":
+            job.timeout_outcome = self._end_at_timeout(job)
+        self.on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout_outcome))
+
+    def _end_at_timeout(self, job: WorkerJob) -> Failed | Returned:
+        if job.timeout_outcome is not None:
+            return job.timeout_outcome
+        if job.was_cut_short:
+            return Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", job.next_group_size)
+        return self._fail(job.attempt, timeout_error(job.attempt, job.stack), job.attempt.timeout_ms)
+
+    def _fail(self, attempt: Attempt, error: TaskError, ran_ms: int = 0) -> Failed:
+        self.log_failure(LogFailure(attempt.task, attempt.handler, attempt.attempt, error, attempt.trace))
+        return Failed(error, ran_ms)
+
+    def log_failure(self, failure: LogFailure) -> None:
+        """Have a shared worker log a failure that the peer detected, so that error trackers receive it."""
+        self._failures.append(failure)
+        self._log_failures_here(keep=FAILURES_MAX)
+        self._schedule_dispatch()
+
+    def _send_failures(self) -> None:
+        if self.problem or self.is_stopping:
+            self._log_failures_here()
+        # A silent worker may be stuck, and would then lose the messages. It may also be idle, and will then beat soon.
+        workers = [worker for worker in self.supervisor.serving(isolated=False) if worker.silent_s < STALL_S / 2]
+        while workers and self._failures:
+            workers[0].send(self._failures.popleft())
+
+    def _log_failures_here(self, keep: int = 0) -> None:
+        while len(self._failures) > keep:
+            failure = self._failures.popleft()
+            error = f"{failure.error.type}: {failure.error.message}"
+            fields = {"task": failure.task, "handler": failure.handler, "attempt": failure.attempt, "error": error}
+            log.error("attempt_failed", **fields, **trace_log_fields(failure.trace))
+
+    def report_outbox_delivery(self, delivery: OutboxDelivery) -> None:
+        """Have a shared worker run the `on_outbox_delivery` hooks, as soon as one is available."""
+        if not self.manifest.has_outbox_hooks:
+            return
+        if len(self._deliveries) == DELIVERIES_MAX:
+            log.warning("outbox_hook_skipped", task=self._deliveries[0].task, hint="no worker is available to run it")
+        self._deliveries.append(delivery)
+        self._schedule_dispatch()
+
+    # --- Periodic checks ---
+
+    @property
+    def needs_shared_worker(self) -> bool:
+        """Whether an attempt or a message needs a shared worker."""
+        return bool(self._failures or self._deliveries) or any(not job.isolated for job in self._jobs.values())
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether there is no attempt, and every worker is healthy."""
+        if self._jobs or self.problem or self.supervisor.isolation_problem:
+            return False
+        return all(worker.serving and not worker.silent_s and not worker.stopping for worker in self.supervisor.workers)
+
+    def _schedule_check(self) -> None:
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+        if self.is_idle:
+            self._check_interval_s, delay_s = IDLE_INTERVAL_S, idle_delay_s(self._loop.time())
+        else:
+            if self._check_interval_s == IDLE_INTERVAL_S:
+                self.activity_listener()
+            self._check_interval_s = delay_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
+        self.clock.tick(delay_s)
+        self._check_timer = self._loop.call_later(delay_s, self._check)
+
+    def _check(self) -> None:
+        self._schedule_check()
+        now = time.monotonic()
+        # Time during which the peer itself was frozen or starved says nothing about its workers.
+        elapsed_s, self._checked_at = min(now - self._checked_at, RECOVERY_CHECK_S), now
+        self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
+        self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
+        self._containment.check(now, elapsed_s)
+        for worker in self.supervisor.workers:
+            self._check_jobs(worker, now)
+        self._limit_waits(now)
+        self.on_workers_changed()
+
+    def _limit_waits(self, now: float) -> None:
+        """Return the attempts that cannot start soon to the cluster, which does not count them."""
+        surplus = self._thread_jobs - self.settings.max_threads
+        if self.problem:
+            self._return_waiting(self._jobs.values(), "no_worker")
+        elif surplus > 0 and now - self._progress_at >= NO_PROGRESS_S:
+            waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
+            self._return_waiting(waiting[-surplus:], "no_free_thread")
+        if self.supervisor.is_starting:
+            late = [job for job in self._queue if job.has_waited(WORKER_WAIT_S, now)]
+            self._awaiting_start.update(
+                ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler for job in late
+            )
+        else:
+            late = [job for job in self._queue if job.has_waited(MAX_WAIT_S, now)]
+            self._awaiting_start.clear()
+        self._return_waiting(late, "no_worker")
+
+    def _check_jobs(self, worker: Worker, now: float) -> None:
+        for job in list(worker.jobs.values()):
+            started_at = job.started_at
+            if not started_at:
+                if worker.is_stalled or worker.is_draining or worker.evacuation_reason:
+                    self._take_back(job)
+                elif job.has_waited(MAX_WAIT_S, now):
+                    self._return_waiting([job], "no_free_thread")
+            elif job.cancelled:
+                if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
+                    self._stop_without_answer(worker, job, now)
+            elif job.is_due(now, min(job.delayed_s, MAX_EXTENSION_S)):
+                self._stop_at_timeout(worker, job)
+            elif job.may_need_core and not worker.saturated and started_at <= worker.cpu_window[0]:
+                # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
+                job.may_need_core = False
+                worker.core_jobs -= 1
+                self._stop_waiting_for_core(job.attempt.handler)
+
+    def _stop_at_timeout(self, worker: Worker, job: WorkerJob) -> None:
+        if worker.is_gil_hold_unexamined:
+            return  # Within two seconds, the worker recovers, or the attempt is credited with the delay.
+        job.was_cut_short = job.delayed_s >= MAX_EXTENSION_S
+        is_held_up = job.was_cut_short and worker.watch.is_delaying
+        if job.was_cut_short and not is_held_up:
+            job.next_group_size = worker.half_size  # An attempt that hangs must eventually be alone, and time out.
+        self._signal(job, cancelled="timeout")
+        if is_held_up and not worker.is_process and job.executed_at < self._checked_at:
+            # The loop may stay blocked for long, and the worker cannot be killed. It cancels the attempt when it can.
+            worker.detach(job)
+            self._report(job, self._end_at_timeout(job))
+
+    def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
+        """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL."""
+        if worker.dumped_at < worker.state.thread_beat_at <= now - STACK_WAIT_S:
+            worker.dump_stacks(now)
+        if now - worker.dumped_at >= BUSY_CHECK_S:
+            threads = [activity.thread for activity in worker.state.activities() if activity.slot == job.slot]
+            job.stack = join_stack(worker.state.dumped_frames(threads[0]) if threads else [])
+            self._report_stopping(worker, job)
+
+    # --- Shutdown ---
+
+    async def drain(self, grace_s: float) -> None:
+        """Report every attempt within `grace_s` plus a few seconds, and accept no more.
+
+        Attempts that have not started are returned immediately. Running attempts may finish for `grace_s` seconds and
+        are then cancelled. The workers of any that still do not stop are killed.
+        """
+        self.is_stopping = True
+        self._return_waiting(self._jobs.values(), "draining")
+        await wait_until(self._reported, self._is_drained, grace_s)
+        for job in self._jobs.values():
+            self._signal(job, cancelled="draining")
+        await wait_until(self._reported, self._is_drained, CANCEL_GRACE_S)
+        self._return_waiting(self._jobs.values(), "draining")
+        busy = [worker for worker in self.supervisor.workers if worker.jobs or worker.stopping]
+        for worker in (processes := [worker for worker in busy if worker.is_process]):
+            worker.kill("the peer is stopping")
+        await wait_until(self._reported, self._is_drained, EXIT_WAIT_S if processes else 0.0)
+        for worker in busy:
+            self._release_stopping(worker)
+        for job in list(self._jobs.values()):
+            if job.worker is not None:
+                job.worker.detach(job)
+            self._report(job, Returned("draining"))
+
+    async def close(self, timeout_s: float) -> None:
+        """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
+        self.is_stopping = True
+        self._log_failures_here()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+        await self.supervisor.stop(timeout_s)
+
+    def _is_drained(self) -> bool:
+        return not self._jobs and not any(worker.stopping for worker in self.supervisor.workers)
+
+
+def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worker | None:
+    """Choose the shared worker with the least CPU-bound work. Ties go to the oldest, so that the others can stop.
+
+    While another worker could be started, two attempts that may be CPU-bound do not share a worker, because an attempt
+    cannot move once it has started.
+    """
+    candidates = [worker for worker in workers if worker.has_room and not worker.retired]
+    if len(candidates) > 1:
+        candidates.sort(key=lambda worker: (worker.core_jobs, len(worker.jobs) if worker.saturated else 0))
+    if not candidates or (wants_own_core and candidates[0].core_jobs):
+        return None
+    return candidates[0]
+
+
+def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> bool:
+    """Return whether a neighbour may have used up a handler's own timeout, such as that of `asyncio.timeout`."""
+    if job.delayed_s < STALL_S or job.cancelled or job.is_workflow or not job.attempt.fence:
+        return False
+    return isinstance(outcome, Failed) and not outcome.retry_override and "Timeout" in outcome.error.type
+
+
+def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
+    """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
+    if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob | FindTask):
+        return request
+    if isinstance(request, ReadJournal):
+        return msgspec.structs.replace(request, task=attempt.task)
+    if isinstance(request, Acquire | Release | Withdraw):
+        return msgspec.structs.replace(request, lease=attempt.owner_id)
+    return msgspec.structs.replace(request, task=attempt.task, fence=attempt.fence)

@@ -1,0 +1,267 @@
+"""The peer's side of worker processes: it starts them, exchanges messages with them and learns of their exit.
+
+A worker process is either a new interpreter or a fork of the fork server. The fork server begins as a new interpreter
+that was started for a worker, and announces its role when it has imported the application.
+
+Invariants:
+- All methods run on the event-loop thread and never block.
+- The supervisor learns of a process's exit exactly once, after its last message and the end of its descendants.
+"""
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Callable
+from typing import Protocol, cast
+
+import msgspec
+import structlog
+
+from quorate.node.system.build import BUILD
+from quorate.node.system.host import child_environment
+from quorate.node.workers.pool.worker import Worker, WorkerListener
+from quorate.node.workers.process import reaper
+from quorate.node.workers.protocol.messages import (
+    GREETING_MAX_BYTES,
+    GREETING_PREFIX,
+    CollectWorker,
+    ForkFailed,
+    ForkWorker,
+    FrameReader,
+    FromWorker,
+    InitWorker,
+    ToWorker,
+    WorkerCollected,
+    WorkerForked,
+    encode_frame,
+)
+from quorate.node.workers.protocol.shared_state import SharedState, create_memory_file
+from quorate.platforms.streams import child_output
+
+SEND_BUFFER_BYTES = 4 * 1024 * 1024
+"""A worker receives no further attempts while this much data waits to be sent to it."""
+EXIT_POLL_S = 0.005
+
+log = structlog.get_logger("quorate.workers")
+
+
+class Reaper(Protocol):
+    """The process above a worker, with the interface of `subprocess.Popen`."""
+
+    pid: int
+
+    def poll(self) -> int | None: ...
+
+    def send_signal(self, signum: int, /) -> None: ...
+
+
+Launcher = Callable[[int, int], Reaper]
+"""Starts a worker with the descriptors of its socket and its memory file. Raises OSError."""
+
+
+def spawn_interpreter(socket_fd: int, memory_fd: int) -> Reaper:
+    """Start a new interpreter. Unlike a fork of the peer, it shares no locks, sockets or signal handlers with it."""
+    worker = [sys.executable, "-P", "-m", "quorate.node.workers.process.child", str(socket_fd), str(memory_fd)]
+    return subprocess.Popen(
+        [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker],
+        stdin=subprocess.DEVNULL,
+        stdout=child_output(1),
+        stderr=child_output(2),
+        pass_fds=(socket_fd, memory_fd),
+        env=child_environment(),
+        # Ctrl-C and signals to the peer's process group must not reach the subprocesses of handlers.
+        start_new_session=True,
+    )
+
+
+class ProcessWorker(Worker, asyncio.Protocol):
+    """A worker in a process of its own."""
+
+    is_process = True
+
+    def __init__(self, init: InitWorker, launch: Launcher, listener: WorkerListener) -> None:
+        """Start the process. Raises OSError."""
+        with contextlib.ExitStack() as stack, contextlib.ExitStack() as on_error:
+            memory_fd = create_memory_file()
+            stack.callback(os.close, memory_fd)
+            super().__init__(SharedState(memory_fd), listener, isolated=init.isolated)
+            own_end, worker_end = socket.socketpair()
+            stack.enter_context(worker_end)
+            on_error.enter_context(own_end)
+            self._reaper = launch(worker_end.fileno(), memory_fd)
+            on_error.pop_all()
+        self._init = init
+        self._socket = own_end
+        self._greeting: bytes | None = b""
+        """The part of the greeting that has arrived, or None once the greeting has been accepted."""
+        self._reader = FrameReader[FromWorker](msgspec.msgpack.Decoder(FromWorker))
+        self._transport: asyncio.Transport | None = None
+        self._congested = False
+        self._connecting = self._loop.create_task(self._loop.create_unix_connection(lambda: self, sock=own_end))
+
+    @property
+    def has_room(self) -> bool:
+        return not self._congested and super().has_room
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(SEND_BUFFER_BYTES)
+
+    def pause_writing(self) -> None:
+        self._congested = True
+
+    def resume_writing(self) -> None:
+        self._congested = False
+        self._listener.on_messages(self, [])
+
+    def data_received(self, data: bytes) -> None:
+        if self._greeting is not None:
+            self._read_greeting(self._greeting + data)
+            return
+        try:
+            messages = self._reader.feed(data)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            self.kill(f"it sent an invalid message ({error})")
+            assert self._transport is not None
+            self._transport.abort()
+        else:
+            self._listener.on_messages(self, messages)
+
+    def _read_greeting(self, received: bytes) -> None:
+        assert self._transport is not None
+        self._greeting = received
+        has_prefix = GREETING_PREFIX.startswith(received[: len(GREETING_PREFIX)])
+        line, newline, _ = received[:GREETING_MAX_BYTES].partition(b"\n")
+        if has_prefix and not newline and len(line) < GREETING_MAX_BYTES:
+            return
+        build = line.removeprefix(GREETING_PREFIX).decode(errors="replace") if has_prefix else "an unknown build"
+        if build == BUILD:
+            self._greeting = None
+            self._transport.write(encode_frame(self._init))
+            self._listener.on_installation_verified()
+            return
+        problem = f"this peer runs Quorate {BUILD}, but {build} has been installed over it; restart the peer"
+        self._listener.on_installation_faulty(self, problem)
+        self._transport.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the exit code says more
+        # The reaper keeps the socket open, so the worker and its descendants have normally exited by now.
+        self.retired = True
+        self._transport = None
+        self._kill()
+        self._await_exit()
+
+    def _await_exit(self) -> None:
+        code = self._reaper.poll()
+        if code is None:
+            self._loop.call_later(EXIT_POLL_S, self._await_exit)
+            return
+        if code < 0:
+            # The reaper itself was killed, so the worker's children may remain.
+            with contextlib.suppress(OSError):
+                os.killpg(self._reaper.pid, signal.SIGKILL)
+        description = f"was killed because {self.kill_reason}" if self.kill_reason else _describe_exit(code)
+        is_new_interpreter = not isinstance(self._reaper, ForkedReaper)
+        has_failed_early = self._greeting is not None and not self.kill_reason and 0 <= code < reaper.SIGNAL_EXIT_BASE
+        if is_new_interpreter and has_failed_early:
+            advice = "see its output in the peer's log, repair the installation and restart the peer"
+            problem = f"the worker process {description} before it had imported Quorate; {advice}"
+            self._listener.on_installation_faulty(self, problem)
+        self._listener.on_exit(self, description)
+        self.state.close()
+
+    def _transmit(self, messages: list[ToWorker]) -> None:
+        self.write(b"".join([encode_frame(message) for message in messages]))
+
+    def write(self, frames: bytes) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(frames)
+
+    def write_descriptors(self, frame: bytes, descriptors: list[int]) -> None:
+        """Send file descriptors with a short frame, which a transport cannot do. Raises OSError."""
+        socket.send_fds(self._socket, [frame], descriptors)
+
+    def _kill(self) -> None:
+        self._reaper.send_signal(reaper.KILL_SIGNAL)
+        self._reaper.send_signal(signal.SIGCONT)
+
+
+class ForkedReaper:
+    """Implements `Reaper` for a child of the fork server. `pid` is 0 until the server has reported the fork."""
+
+    def __init__(self, server: ProcessWorker) -> None:
+        self.pid = 0
+        self.exit_code: int | None = None
+        self.is_collect_pending = False
+        """Whether the server has yet to answer a `CollectWorker`."""
+        self._server = server
+        self._pending_signals: set[int] = set()
+
+    def on_forked(self, pid: int) -> None:
+        self.pid = pid
+        for signum in self._pending_signals:
+            self.send_signal(signum)
+
+    def poll(self) -> int | None:
+        if self.pid and self.exit_code is None and not self.is_collect_pending:
+            self.is_collect_pending = True
+            self._server.write(encode_frame(CollectWorker(self.pid)))
+        return self.exit_code
+
+    def send_signal(self, signum: int, /) -> None:
+        if not self.pid:
+            self._pending_signals.add(signum)
+        elif self.exit_code is None and not self.is_collect_pending:  # The ID of a collected process may be reused.
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, signum)
+
+
+class ForkServer:
+    """The peer's handle on the fork server."""
+
+    def __init__(self, process: ProcessWorker) -> None:
+        self.process = process
+        self._requested: deque[ForkedReaper] = deque()
+        """The forks that the server has not answered, in the order in which it will."""
+        self._forked: dict[int, ForkedReaper] = {}
+
+    @property
+    def has_pending_forks(self) -> bool:
+        """Whether the server has yet to answer a request for a fork."""
+        return bool(self._requested)
+
+    def fork(self, socket_fd: int, memory_fd: int) -> Reaper:
+        """Implement `Launcher`."""
+        self.process.write_descriptors(encode_frame(ForkWorker()), [socket_fd, memory_fd])
+        self._requested.append(ForkedReaper(self.process))
+        return self._requested[-1]
+
+    def on_message(self, message: FromWorker) -> None:
+        match message:
+            case WorkerForked(pid):
+                self._forked[pid] = self._requested.popleft()
+                self._forked[pid].on_forked(pid)
+            case ForkFailed(problem):
+                log.error("fork_failed", problem=problem)
+                self._requested.popleft().exit_code = 1
+            case WorkerCollected(pid, None):
+                self._forked[pid].is_collect_pending = False
+            case WorkerCollected(pid, exit_code):
+                self._forked.pop(pid).exit_code = exit_code
+
+    def on_exit(self) -> None:
+        """Record that the server's reaper has killed all workers."""
+        for child in (*self._requested, *self._forked.values()):
+            child.exit_code = reaper.SIGNAL_EXIT_BASE + signal.SIGKILL
+
+
+def _describe_exit(code: int) -> str:
+    signum = -code if code < 0 else code - reaper.SIGNAL_EXIT_BASE
+    if 0 < signum <= signal.SIGSYS:
+        return f"was killed by {signal.Signals(signum).name}"
+    return f"ended with exit code {code}"

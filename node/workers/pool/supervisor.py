@@ -1,0 +1,580 @@
+"""Start, replace and stop a peer's workers and its fork server.
+
+A shared worker runs many attempts at once. An isolated worker runs one attempt at a time. Both are the same program.
+Suspects have shared workers of their own, which the other methods leave out unless they are asked for them.
+
+Invariants:
+- There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
+  With `stops_last_worker`, that holds only while there is work, and at least every `REST_S` if there are start hooks.
+  An isolated worker that is kept ready takes the place of a shared one that was never used.
+- A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
+- A worker is never killed because of a stopping handler while it runs a healthy attempt.
+- The number of workers is bounded by `max_workers`. A draining worker does not count, because it must not keep free
+  slots from being used. It holds an attempt or is about to end, so the number of attempts bounds those workers.
+- While new interpreters have another build or cannot import Quorate, the peer claims no task and is not ready.
+"""
+
+import asyncio
+import contextlib
+import sys
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import structlog
+
+from quorate.node.handlers.registry import HandlerModuleError
+from quorate.node.system.fork_safety import FORK_ADVICE, FORK_PROBLEM, supports_forks
+from quorate.node.system.host import is_process_stopped, process_memory_bytes
+from quorate.node.system.import_path import pin_import_entry
+from quorate.node.workers.pool.culprits import read_stack
+from quorate.node.workers.pool.processes import ForkServer, ProcessWorker, spawn_interpreter
+from quorate.node.workers.pool.worker import LocalWorker, Worker, WorkerJob
+from quorate.node.workers.protocol.messages import (
+    NAMESPACE_WORKERS,
+    AttemptFinished,
+    AttemptInterrupted,
+    AttemptStack,
+    ForkServerReady,
+    ForkUnsafe,
+    FromWorker,
+    InitWorker,
+    LogGrown,
+    LoopStack,
+    ProgressUpdate,
+    RetireWorker,
+    ThreadRefused,
+    WorkerFailed,
+    WorkerReady,
+    WorkerStarting,
+)
+
+if TYPE_CHECKING:
+    from quorate.node.workers.pool.pool import WorkerPool
+
+OVERLOAD_S = 0.15
+"""How long the shared workers must be CPU-bound before another is added. Less may be a burst of short tasks."""
+EXIT_WAIT_S = 1.0
+"""Time that a killed worker has to exit."""
+SCHEDULE_SOON_S = 300.0
+"""The last worker stays if a schedule is due this soon, because importing the application costs more than idling."""
+REST_S = 900.0
+"""How long a peer with start hooks stays without a worker.
+
+The hooks may start background work, such as the relay that delivers the submissions of a killed web process.
+"""
+STOP_TIMEOUT_S = 10.0
+"""Time allowed for the stop hooks of a worker that is replaced or no longer needed."""
+START_TIMEOUT_S = (20.0, 600.0)
+"""The first and the longest limit on `Worker.start_waited_s`. The limit doubles whenever a worker exceeds it."""
+SLOW_START_S = 10.0
+"""A warning is logged when a worker has been starting for this long."""
+RESTART_DELAY_S = (0.25, 10.0)
+"""The first and the longest delay before a failed start is retried."""
+MAX_STUCK_THREADS = 8
+"""An in-process worker accepts no attempts while more handlers than this have failed to stop."""
+RESTART_REASONS = ("crashed", "killed", "start_failed", "recycled")
+"""A worker ended unexpectedly, was killed by the peer, did not become ready, or was replaced gracefully.
+
+Stopping an idle worker is not a restart.
+"""
+
+log = structlog.get_logger("quorate.workers")
+
+
+class WorkerSupervisor:
+    def __init__(self, pool: "WorkerPool") -> None:
+        self.workers: list[Worker] = []
+        self.restarts = dict.fromkeys(RESTART_REASONS, 0)
+        """The number of workers that had to be replaced since the peer started, by reason."""
+        self._pool = pool
+        self._clock = pool.clock
+        self._settings = pool.settings
+        self._max_shared = pool.settings.max_processes if pool.load_local is None else 1
+        self._may_fork = pool.settings.start_method == "fork" and supports_forks()
+        self._server: ForkServer | None = None
+        """While it is set, all worker processes are its forks."""
+        self._has_isolated_tasks = False
+        """Whether the peer has run a task that asks for isolation."""
+        self._overloaded_s = 0.0
+        self._lease_until = float("-inf")
+        self._first_result = asyncio.Event()
+        self._is_required = False
+        """Whether a failed start prevents the peer from starting."""
+        self._start_timeout_s = START_TIMEOUT_S[0]
+        self._start_problem = ""
+        self._installation_problem = ""
+        self._isolated_start_problem = ""
+        self._restart_delay_s = 0.0
+        self._restart_at = 0.0
+        self._served_at = float("-inf")
+        """The last time at which a shared worker was serving."""
+        self._is_resting = False
+        """Whether the last shared worker was stopped because it was idle, and no other has become ready since."""
+        self._changed = asyncio.Event()
+
+    async def start(self, wait_s: float | None) -> None:
+        """Start the first worker, and wait up to `wait_s` for it. `check` retries a start that fails or hangs.
+
+        Raises:
+            HandlerModuleError: `wait_s` is None, which requires a worker, and the worker failed.
+        """
+        self._is_required = wait_s is None
+        self._start_worker(isolated=False)
+        await self.wait_for_first_start(wait_s)
+        if self._is_required:
+            raise HandlerModuleError(self._start_problem)
+
+    async def wait_for_first_start(self, wait_s: float | None) -> None:
+        """Wait until the first worker has started or failed, but at most `wait_s`."""
+        await wait_until(self._first_result, self._first_result.is_set, wait_s)
+
+    async def stop(self, timeout_s: float) -> None:
+        """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`."""
+        for worker in self.workers:
+            if not worker.ready or (worker.is_process and (worker.jobs or worker.stopping)):
+                worker.kill("the peer is stopping")
+            elif worker.stop_deadline is None:
+                worker.stop(self._clock.now() + timeout_s)
+        deadline = time.monotonic() + timeout_s
+        await wait_until(self._changed, lambda: not self.workers, timeout_s)
+        self._stop_unused_server(timeout_s)
+        await wait_until(self._changed, lambda: not self.workers, max(0.0, deadline - time.monotonic()))
+        for worker in self.workers:
+            if timeout_s:
+                self.kill(worker, "its stop hooks or other threads did not finish in time")
+            else:
+                worker.kill("the peer is stopping")  # The worker had no time, so it is not at fault.
+        if self._server is not None:
+            self._server.process.kill("the peer is stopping")
+        await wait_until(self._changed, lambda: not self.workers, EXIT_WAIT_S)
+
+    def set_lease(self, valid_until: float) -> None:
+        self._lease_until = valid_until
+        for worker in self.workers:
+            worker.state.set_lease(valid_until)
+
+    # --- Capacity ---
+
+    @property
+    def problem(self) -> str:
+        """The reason why the peer cannot run tasks, or "" if it can."""
+        if self._installation_problem:
+            return self._installation_problem
+        for worker in self.workers:
+            if not worker.is_process and len(worker.stopping) > MAX_STUCK_THREADS:
+                stuck = sum([self._clock.now() >= job.stuck_at for job in worker.stopping.values()])
+                if stuck > MAX_STUCK_THREADS:
+                    return f"{stuck} handlers are still running after a timeout or cancellation"
+            if worker.serving and not (worker.isolated or worker.for_suspects):
+                return ""
+        if self._start_problem:
+            return f"a worker failed to start: {self._start_problem}"
+        now = time.monotonic()
+        if self._is_resting or now - self._served_at <= self._settings.unresponsive_s:
+            return ""
+        for worker in self.workers:
+            if not worker.ready and not worker.isolated:
+                return f"a worker is still {worker.start_step} after {now - worker.created_at:.0f} s"
+        return "no worker is responding"
+
+    @property
+    def draining(self) -> int:
+        """The number of shared workers that wait for their attempts after a handler was interrupted or got stuck."""
+        return sum([worker.is_draining and not worker.isolated for worker in self.workers])
+
+    @property
+    def is_near_limit(self) -> bool:
+        """Whether at most one more shared worker can be started."""
+        return self._count_startable(isolated=False) <= 1
+
+    def _count_startable(self, *, isolated: bool) -> int:
+        used = sum([worker.isolated == isolated and not worker.is_draining for worker in self.workers])
+        return self._settings.max_workers - used
+
+    @property
+    def is_starting(self) -> bool:
+        return any(not worker.ready for worker in self.workers)
+
+    @property
+    def isolation_problem(self) -> str:
+        """The reason why the peer cannot run isolated attempts, or "" if it has a worker for them or can start one."""
+        return "" if not self._isolated_start_problem or self.serving(isolated=True) else self._isolated_start_problem
+
+    def serving(self, *, isolated: bool, for_suspects: bool = False) -> list[Worker]:
+        kind = isolated, for_suspects
+        return [worker for worker in self.workers if worker.serving and (worker.isolated, worker.for_suspects) == kind]
+
+    def can_grow(self, suitable: int) -> bool:
+        """Return whether another shared worker can be started for an attempt that could run in `suitable` workers."""
+        return not self._start_problem and suitable < self._max_shared and self._spare_shared > 0
+
+    @property
+    def _spare_shared(self) -> int:
+        limit = self._max_shared + (NAMESPACE_WORKERS if self._pool.load_local is None else 0)
+        return limit - len(self.serving(isolated=False))
+
+    def select_shared(self, job: WorkerJob, serving: list[Worker]) -> list[Worker]:
+        """Return the workers that may take an attempt. If there are none, `request_shared` can start one."""
+        suitable = [worker for worker in serving if worker.suits(job)]
+        if suitable or (self.can_grow(0) and not self.is_near_limit):
+            return suitable
+        return [worker for worker in serving if not worker.is_reserved] or serving[-1:]
+
+    def request_shared(self, count: int) -> None:
+        """Start workers for `count` namespaces that no serving worker suits."""
+        for _ in range(min(count, self._spare_shared) - self._count_starting(isolated=False)):
+            self._start_worker(isolated=False)
+
+    def find_isolated(self, job: WorkerJob) -> Worker | None:
+        """Return an idle isolated worker. One that does not suit the attempt is used only if no other should start."""
+        idle = [worker for worker in self.serving(isolated=True) if not worker.jobs and not worker.stopping]
+        suitable = next((worker for worker in idle if not job.is_async or worker.suits(job)), None)
+        is_full = len(idle) >= NAMESPACE_WORKERS or self._count_startable(isolated=True) <= 0
+        return suitable or (idle[-1] if idle and (is_full or self._isolated_start_problem) else None)
+
+    def request_isolated(self, count: int) -> None:
+        """Start workers for `count` attempts that wait for an isolated worker, but at most one per core at a time."""
+        for _ in range(min(count, self._settings.max_processes) - self._count_starting(isolated=True)):
+            self._start_worker(isolated=True)
+
+    def select_for_suspect(self, job: WorkerJob) -> list[Worker]:
+        """Return the workers that can take a suspect without exceeding the `group_size` of any of their attempts."""
+        return [
+            worker
+            for worker in self.serving(isolated=False, for_suspects=True)
+            if all(len(worker.jobs) < each.attempt.group_size for each in (job, *worker.jobs.values()))
+        ]
+
+    def request_for_suspects(self) -> None:
+        """Start a worker for waiting suspects, but keep room for one that runs other attempts."""
+        if not self.is_near_limit and not any(worker.for_suspects and not worker.ready for worker in self.workers):
+            self._start_worker(isolated=False, for_suspects=True)
+
+    def _replenish(self) -> None:
+        """Start the workers that the peer keeps ready."""
+        if self._keeps_isolated and all(worker.retired or not worker.isolated for worker in self.workers):
+            self._start_worker(isolated=True)
+        if self._is_resting and not (self._pool.needs_shared_worker or self.problem or self._are_start_hooks_due):
+            return
+        if not self.serving(isolated=False) and not self._count_starting(isolated=False):
+            self._start_worker(isolated=False)
+
+    @property
+    def _keeps_isolated(self) -> bool:
+        """Whether an isolated worker stays ready, as in Celery's pool. A fork shares most of its memory."""
+        return self._has_isolated_tasks and self._server is not None and not self._settings.stops_last_worker
+
+    @property
+    def _are_start_hooks_due(self) -> bool:
+        has_rested = not self._keeps_isolated and time.monotonic() - self._served_at >= REST_S
+        return has_rested and self._pool.manifest.has_start_hooks
+
+    def _add_shared(self, elapsed_s: float, waiting: int) -> None:
+        """Add shared workers if all have been CPU-bound for `OVERLOAD_S`, and have attempts to share."""
+        serving = self.serving(isolated=False)
+        # An idle worker that is reserved for another namespace cannot relieve the busiest one.
+        busiest = max(serving, key=lambda worker: (worker.saturated, len(worker.jobs)), default=None)
+        if busiest is not None and (job := next(iter(busiest.jobs.values()), None)) is not None:
+            serving = [worker for worker in serving if worker is busiest or worker.suits(job)]
+        excess = waiting + sum([max(0, len(worker.jobs) - 1) for worker in serving])
+        wanted = min(excess, len(serving), self._max_shared - len(serving), self._spare_shared)
+        wanted -= self._count_starting(isolated=False)
+        if wanted <= 0 or not all(worker.saturated for worker in serving):
+            self._overloaded_s = max(0.0, self._overloaded_s - elapsed_s)  # A brief pause does not restart the wait.
+            return
+        self._overloaded_s += elapsed_s
+        if self._overloaded_s >= OVERLOAD_S:
+            self._overloaded_s = 0.0
+            for _ in range(wanted):
+                self._start_worker(isolated=False)
+
+    def _count_starting(self, *, isolated: bool) -> int:
+        return sum([not each.ready and each.isolated == isolated and not each.for_suspects for each in self.workers])
+
+    def _start_worker(self, *, isolated: bool, for_suspects: bool = False) -> None:
+        if self._pool.is_stopping or time.monotonic() < self._restart_at:
+            return
+        if self._count_startable(isolated=isolated) <= 0:
+            return
+        worker: Worker
+        if self._pool.load_local is not None and not isolated:
+            worker = LocalWorker(self._pool.load_local, self._settings, self)
+        elif self._is_server_starting:
+            return
+        else:
+            import_path = [pin_import_entry(str(entry)) for entry in sys.path]
+            init = InitWorker(import_path, self._pool.sources, self._settings, isolated, self._may_fork)
+            try:
+                worker = ProcessWorker(init, spawn_interpreter if self._server is None else self._server.fork, self)
+            except OSError as error:
+                self._on_start_failed(f"cannot start a worker process: {error}", isolated=isolated)
+                return
+        worker.for_suspects = for_suspects
+        worker.state.set_lease(self._lease_until)
+        self.workers.append(worker)
+
+    # --- The fork server ---
+
+    @property
+    def _is_server_starting(self) -> bool:
+        """Whether a new interpreter is importing the application, and may become the fork server."""
+        return self._may_fork and self._server is None and any(not each.ready for each in self._processes)
+
+    @property
+    def _processes(self) -> list[Worker]:
+        return [worker for worker in self.workers if worker.is_process]
+
+    def _on_server_ready(self, process: ProcessWorker) -> None:
+        """Fork the worker for which this process was started."""
+        if process.kill_reason:
+            return
+        self.workers.remove(process)
+        process.ready = True
+        self._server = ForkServer(process)
+        self._start_worker(isolated=process.isolated, for_suspects=process.for_suspects)
+
+    def _stop_unused_server(self, timeout_s: float) -> None:
+        """Let the fork server exit if it has no workers. Until it has, it is supervised like a stopping worker."""
+        if self._server is not None and not self._processes:
+            self.workers.append(self._server.process)
+            self._server.process.stop(self._clock.now() + timeout_s)
+            self._server = None
+
+    def _on_server_lost(self, server: ForkServer, description: str) -> None:
+        self._server = None
+        server.on_exit()
+        for worker in self._processes:
+            worker.has_lost_server = True
+            worker.kill(f"the fork server {description}")
+        if not self._pool.is_stopping:
+            self._on_start_failed(f"the fork server {description}", isolated=self._pool.load_local is not None)
+
+    # --- Health ---
+
+    def check(self, now: float, elapsed_s: float, waiting_for_core: int) -> None:
+        """Replace unhealthy workers, and adapt the number of workers to the load. The pool calls this periodically."""
+        for worker in self.workers:
+            if worker.kill_reason:
+                continue
+            if not worker.ready:
+                self._check_start(worker, now, elapsed_s)
+            elif worker.is_process and worker.stop_deadline is None:
+                self._check_process(worker, now, elapsed_s)
+            elif worker.is_process and self._clock.now() >= (worker.stop_deadline or 0.0):
+                self.kill(worker, "its stop hooks or other threads did not finish in time")
+        shared = self.serving(isolated=False)
+        if shared:
+            self._served_at = now
+        self._retire_idle(shared, now)
+        self._replenish()
+        if self.isolation_problem or (shared and self._installation_problem):
+            self.request_isolated(1)  # The peer claims no task that would ask for one.
+        self._add_shared(elapsed_s, waiting_for_core)
+        if self._settings.stops_last_worker:
+            self._stop_unused_server(STOP_TIMEOUT_S)
+
+    def _retire_idle(self, shared: list[Worker], now: float) -> None:
+        isolated = self.serving(isolated=True)
+        spare_isolated = isolated[1:] if self._keeps_isolated else isolated
+        for worker in (*shared[1:], *spare_isolated, *self.serving(isolated=False, for_suspects=True)):
+            if worker.has_idled(now):
+                worker.retired = True
+        if len(shared) == 1 and shared[0].is_process and shared[0].has_idled(now) and self._may_rest(shared[0]):
+            shared[0].retired = self._is_resting = True
+
+    def _may_rest(self, last: Worker) -> bool:
+        """Return whether the peer can do without its last shared worker."""
+        if self._pool.needs_shared_worker:
+            return False
+        if self._keeps_isolated:
+            return not last.assigned_count  # If all tasks are isolated, it would only use memory.
+        return self._settings.stops_last_worker and self._pool.find_next_schedule_s() > SCHEDULE_SOON_S
+
+    def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        worker.sample_start(elapsed_s)
+        age_s = now - worker.created_at
+        if age_s >= SLOW_START_S and not worker.is_slow:
+            worker.is_slow = True
+            log.warning("worker_start_slow", waited_s=round(age_s), step=worker.start_step)
+        # A thread cannot be killed, and a second one would run the hooks concurrently on the same module globals.
+        if worker.is_process and worker.start_waited_s > self._start_timeout_s:
+            self._start_timeout_s = min(START_TIMEOUT_S[1], 2 * worker.start_waited_s)
+            self._abort_start(worker, f"it was still {worker.start_step} after {age_s:.0f} s", is_hung=True)
+            if self._server is not None and self._server.has_pending_forks:
+                self._server.process.kill("it did not respond")
+
+    def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
+        self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
+        worker.stop_deadline = self._clock.now()  # The exit that follows is not another failure.
+        worker.kill("it failed to start")
+
+    def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        worker.sample(now, elapsed_s)
+        self._check_memory(worker)
+        if stuck := [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_at]:
+            self.drain(worker, reason := f"the handler of task {stuck[0].attempt.task} did not stop")
+            if not worker.jobs and len(stuck) == len(worker.stopping):
+                self.kill(worker, reason)
+        if self._is_unresponsive(worker):
+            self.kill(worker, f"it did not respond for {worker.silent_s:.0f} s")
+        elif worker.retired and not (worker.jobs or worker.stopping or worker.has_victims):
+            worker.stop(self._clock.now() + STOP_TIMEOUT_S)
+
+    def _is_unresponsive(self, worker: Worker) -> bool:
+        """Return whether the worker is silent although no attempt can be at fault. `Containment` judges the others."""
+        if worker.silent_s < self._settings.unresponsive_s:
+            return False
+        return not worker.running_jobs or (worker.isolated and bool(worker.stopping)) or is_process_stopped(worker.pid)
+
+    def _check_memory(self, worker: Worker) -> None:
+        limit = self._settings.recycle_above_bytes
+        # A worker that exceeds the limit from the start must still run attempts.
+        if limit is not None and worker.is_process and worker.assigned_count and not worker.retired:
+            used = process_memory_bytes(worker.pid)
+            if used > limit:
+                self.retire(worker, f"it uses {used:,} bytes of memory")
+
+    def on_assigned(self, worker: Worker, job: WorkerJob) -> None:
+        self._has_isolated_tasks |= job.isolated and not job.is_isolated_suspect
+        if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
+            self.retire(worker, "it has reached `recycle_after_tasks`")
+            self._replenish()
+
+    def retire(self, worker: Worker, reason: str) -> None:
+        if not worker.retired:
+            worker.retired = True
+            self.restarts["recycled"] += 1
+            log.info("worker_recycled", pid=worker.pid, reason=reason)
+
+    def kill(self, worker: Worker, reason: str) -> None:
+        if not worker.kill_reason:
+            self.restarts["killed"] += 1
+            log.warning("worker_killed", pid=worker.pid, reason=reason)
+            worker.kill(reason)
+
+    def drain(self, worker: Worker, reason: str) -> None:
+        """Replace a worker process whose state cannot be trusted, once its other attempts have finished."""
+        if worker.is_process and not worker.is_draining:
+            worker.is_draining = True
+            self.retire(worker, reason)
+
+    # --- Events from workers ---
+
+    def on_installation_verified(self) -> None:
+        self._installation_problem = ""
+
+    def on_installation_faulty(self, worker: Worker, problem: str) -> None:
+        """Stop claiming tasks. The remaining workers could import modules of the other build while they run one."""
+        self._installation_problem = problem
+        self._abort_start(worker, problem)
+
+    def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
+        if self._server is not None and worker is self._server.process:
+            for message in messages:
+                self._server.on_message(message)
+            return
+        for message in messages:
+            # A handler that blocks the event loop can still cause these messages, so they are no heartbeats.
+            if not isinstance(
+                message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused, LoopStack)
+            ):
+                worker.silent_s = 0.0
+            match message:
+                case AttemptFinished():
+                    # Workers can run attempts, so the delay between failed starts begins anew.
+                    self._restart_delay_s = self._restart_delay_s if self._start_problem else 0.0
+                    self._pool.on_finished(worker, message)
+                case _ if not worker.ready:
+                    self._on_startup_message(worker, message)
+                case RetireWorker(reason) if worker.is_process:
+                    self.retire(worker, reason)
+                case LoopStack(stack):
+                    worker.watch.loop_stack = stack
+                case ThreadRefused():
+                    self._pool.workflows.on_thread_refused(worker)
+                case _:
+                    self._pool.on_attempt_message(worker, message)
+        self._check_memory(worker)
+        self._pool.on_workers_changed()
+
+    def _on_startup_message(self, worker: Worker, message: FromWorker) -> None:
+        match message:
+            case WorkerStarting(pid, step):
+                worker.pid = pid
+                worker.start_step = step
+            case ForkServerReady() if isinstance(worker, ProcessWorker):
+                self._on_server_ready(worker)
+            case ForkUnsafe(obstacle):
+                self._may_fork = False
+                log.warning("fork_unsafe", cause=FORK_PROBLEM.format(obstacle), hint=FORK_ADVICE)
+            case WorkerReady():
+                self._on_ready(worker, message)
+            case WorkerFailed(problem):
+                self._abort_start(worker, problem)
+
+    def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
+        if worker.kill_reason:
+            return
+        worker.ready, worker.pid, worker.active_at = True, message.pid, time.monotonic()
+        if self._start_problem:
+            log.info("worker_started", pid=worker.pid)
+        self._start_problem, self._is_required = "", False
+        if worker.isolated:
+            self._isolated_start_problem = ""
+        self._is_resting &= worker.isolated or worker.for_suspects
+        self._served_at = self._served_at if worker.isolated else worker.active_at
+        self._first_result.set()
+        self._pool.on_worker_ready()
+        if worker.isolated and self._pool.load_local is not None:
+            return  # This worker has only the handlers that cannot run in the application's process.
+        if message.manifest != self._pool.manifest:
+            for other in self.workers:
+                if other.ready and other is not worker:
+                    self.retire(other, "the handler modules have changed")
+            self._pool.on_manifest(message.manifest)
+
+    def on_exit(self, worker: Worker, description: str) -> None:
+        """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
+        worker.has_exited = True
+        if self._server is not None and worker is self._server.process:
+            self._on_server_lost(self._server, description)
+            return
+        self.workers.remove(worker)
+        self._changed.set()
+        if worker.stop_deadline is None and not self._pool.is_stopping and not worker.has_lost_server:
+            if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
+                self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
+            elif not worker.kill_reason:
+                self.restarts["crashed"] += 1
+                stack = read_stack(worker, worker.state.crashed_thread())
+                log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}", stack=stack)
+                # A second worker that dies before it has run anything counts as a failed start.
+                self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
+        if not worker.ready:
+            self._stop_unused_server(STOP_TIMEOUT_S)  # The next try imports the code again, which may have been fixed.
+        self._pool.on_worker_lost(worker, description)
+        self._replenish()
+        self._pool.on_workers_changed()
+
+    def _on_start_failed(self, problem: str, *, isolated: bool, is_hung: bool = False) -> None:
+        first_s, longest_s = RESTART_DELAY_S
+        self._start_problem = problem
+        if isolated:
+            self._isolated_start_problem = problem
+        self._restart_delay_s = min(longest_s, max(first_s, 2 * self._restart_delay_s))
+        self._restart_at = time.monotonic() + self._restart_delay_s
+        if is_hung or not self._is_required:
+            self.restarts["start_failed"] += 1
+            log.error("worker_start_failed", problem=problem, retry_in_s=self._restart_delay_s)
+        if not is_hung:  # The worker may only have been slow, and the next one has more time.
+            self._first_result.set()
+
+
+async def wait_until(changed: asyncio.Event, is_done: Callable[[], bool], timeout_s: float | None) -> None:
+    """Wait for a condition, but at most `timeout_s`. `changed` must be set whenever the condition may have changed."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while not is_done():
+                changed.clear()
+                await changed.wait()

@@ -1,0 +1,255 @@
+"""The entry point of a new interpreter, which imports the application and becomes a worker or the fork server.
+
+Usage: python -P -m quorate.node.workers.process.child SOCKET_FD MEMORY_FD
+
+Invariants:
+- This command line, that of the reaper and the greeting never change, because a running peer starts its workers from
+  whichever release is installed at that time.
+- SIGTERM, SIGINT and SIGHUP do not interrupt handlers. The peer decides when the worker stops.
+- A process that a handler forks or starts inherits neither the connection to the peer nor these signal handlers.
+"""
+
+import contextlib
+import faulthandler
+import gc
+import io
+import os
+import signal
+import socket
+import sys
+import threading
+import traceback
+from pathlib import Path
+from types import FrameType
+
+import msgspec
+
+if __name__ == "__main__":
+    gc.disable()  # The following imports create little garbage. `main` enables the collector again.
+
+from quorate.connections.callers import EMBEDDED_PEERS, EmbeddedPeer
+
+# Submitting a child needs these modules. If they were imported only then, they could come from another installation.
+from quorate.node.admission import decode, ready_made, tasks  # noqa: F401
+from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerRegistry
+from quorate.node.invocation.output import capture_log_records, capture_printed_lines, install_record_factory
+from quorate.node.system.fork_safety import ForkGuard
+from quorate.node.system.logs import configure_worker_logging
+from quorate.node.system.tuning import start_heap_trimmer
+from quorate.node.workers.process.attribution import record_crashes
+from quorate.node.workers.process.fork_server import serve_forks
+from quorate.node.workers.process.import_log import IMPORT_LOG_VARIABLE, ImportLog
+from quorate.node.workers.process.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
+from quorate.node.workers.process.runner import AttemptRunner
+from quorate.node.workers.protocol.messages import (
+    GREETING_PREFIX,
+    ForkUnsafe,
+    FrameReader,
+    FromWorker,
+    InitWorker,
+    ToWorker,
+    WorkerFailed,
+    WorkerReady,
+    WorkerStarting,
+    encode_frame,
+)
+from quorate.node.workers.protocol.shared_state import DUMP_OFFSET, SharedState
+from quorate.platforms.streams import open_closed_streams
+
+READ_BYTES = 64 * 1024
+OOM_SCORE_ADJUSTMENT = 1_000
+"""Makes the kernel kill a worker rather than the peer or the fork server when memory runs out."""
+
+
+class PeerConnection:
+    """The socket to the peer. The process exits when it closes."""
+
+    def __init__(self, fd: int) -> None:
+        self.socket = socket.socket(fileno=fd)
+        self.socket.set_inheritable(False)
+        os.register_at_fork(after_in_child=lambda: self.socket.close())  # noqa: PLW0108 - `reopen` replaces it
+        self._frames: list[bytes] = []
+        """Messages that wait to be sent. There is about one for each attempt that the worker holds."""
+        self.reopen()
+
+    def reopen(self) -> None:
+        """Create the socket object and the locks again, in case a handler module has patched them, as gevent does."""
+        self.socket = socket.socket(fileno=self.socket.detach())
+        self.socket.settimeout(None)
+        self._write_lock = threading.Lock()
+        self._has_batch = threading.Event()
+
+    def read_init(self) -> InitWorker:
+        """Greet the peer and read its first message. It sends no other message until the worker is ready."""
+        # The build is computed after all other imports, so that it shows an installation that has overlapped them.
+        from quorate.node.system.build import BUILD
+
+        self._frames.append(GREETING_PREFIX + BUILD.encode() + b"\n")
+        self._flush()
+        reader = FrameReader(msgspec.msgpack.Decoder(InitWorker))
+        while not (messages := reader.feed(self._read())):
+            continue
+        return messages[0]
+
+    def report_step(self, step: str) -> None:
+        self.send(WorkerStarting(os.getpid(), step), False)
+
+    def start_threads(self, runner: AttemptRunner) -> None:
+        threading.Thread(target=self._deliver, args=(runner,), name="quorate-reader", daemon=True).start()
+        threading.Thread(target=self._write_batches, name="quorate-writer", daemon=True).start()
+
+    def send(self, message: FromWorker, batch: bool) -> None:
+        self._frames.append(encode_frame(message))
+        if not batch:
+            self._flush()
+        elif not self._has_batch.is_set():
+            # The writer thread gets the GIL when the handlers pause, so it sends a burst of outcomes together.
+            self._has_batch.set()
+
+    def _deliver(self, runner: AttemptRunner) -> None:
+        reader = FrameReader[ToWorker](msgspec.msgpack.Decoder(ToWorker))
+        try:
+            while True:
+                for message in reader.feed(self._read()):
+                    runner.receive(message)
+        except Exception:  # noqa: BLE001 - the peer replaces a worker that can no longer receive attempts
+            traceback.print_exc()
+            os._exit(1)
+
+    def _read(self) -> bytes:
+        with contextlib.suppress(OSError):
+            if data := self.socket.recv(READ_BYTES):
+                return data
+        os._exit(1)
+
+    def _write_batches(self) -> None:
+        while self._has_batch.wait():
+            self._has_batch.clear()
+            self._flush()
+
+    def _flush(self) -> None:
+        with self._write_lock:
+            frames = self._frames[:]
+            del self._frames[: len(frames)]
+            try:
+                self.socket.sendall(b"".join(frames))
+            except OSError:
+                os._exit(1)
+
+
+class StopSignals:
+    """Handles the signals to stop in the worker, and restores their default behavior in forked children."""
+
+    def __init__(self) -> None:
+        self.received = False
+        self._saved = threading.local()
+        # `multiprocessing.Pool` may signal a child before it runs. Blocking keeps the signal pending until then.
+        os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._restore_defaults)
+
+    def install(self) -> None:
+        for signum in STOP_SIGNALS:
+            signal.signal(signum, self._handle)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+
+    def _handle(self, _signum: int, _frame: FrameType | None) -> None:
+        self.received = True
+
+    def _block(self) -> None:
+        self._saved.mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+
+    def _unblock(self) -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, self._saved.mask)
+
+    def _restore_defaults(self) -> None:
+        for signum in STOP_SIGNALS:
+            if signal.getsignal(signum) == self._handle:
+                signal.signal(signum, signal.default_int_handler if signum == signal.SIGINT else signal.SIG_DFL)
+        self._unblock()
+
+
+def main(socket_fd: int, memory_fd: int) -> None:
+    _prepare_process()
+    connection = PeerConnection(socket_fd)
+    os.set_inheritable(memory_fd, False)
+    init = connection.read_init()
+    sys.path[:] = init.import_path
+    del sys.argv[1:]
+    EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))
+    if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
+        ImportLog(Path(import_log)).start_recording()
+    stop_signals = StopSignals()
+    stop_signals.install()
+    install_record_factory()
+    capture_log_records()
+    guard = ForkGuard() if init.may_fork else None
+    registry = HandlerRegistry()
+    try:
+        registry.load_sources(init.sources, connection.report_step)
+        manifest = registry.manifest()
+    except (HandlerModuleError, ValueError) as error:
+        connection.send(WorkerFailed(str(error)), False)
+        return
+    connection.reopen()
+    stop_signals.install()  # An imported library may have replaced the signal handlers.
+    if guard is not None and (obstacle := guard.prepare()):
+        connection.send(ForkUnsafe(obstacle), False)
+    elif guard is not None:
+        os.close(memory_fd)
+        socket_fd, memory_fd = serve_forks(connection.socket)
+        # The rest of this function runs in each forked worker.
+        prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+        stop_signals.received = False
+        stop_signals.install()
+        guard.reset_after_fork()
+        connection = PeerConnection(socket_fd)
+        os.set_inheritable(memory_fd, False)
+        init = connection.read_init()
+    _run_worker(init, registry, manifest, connection, memory_fd, stop_signals)
+
+
+def _prepare_process() -> None:
+    prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    gc.freeze()
+    gc.enable()
+    open_closed_streams()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
+    faulthandler.enable(sys.stderr.fileno(), all_threads=False)
+
+
+def _run_worker(
+    init: InitWorker,
+    registry: HandlerRegistry,
+    manifest: HandlerManifest,
+    connection: PeerConnection,
+    memory_fd: int,
+    stop_signals: StopSignals,
+) -> None:
+    """Run the start hooks, then the attempts until the peer stops the worker, and then the stop hooks."""
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
+    state = SharedState(memory_fd)
+    os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
+    faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
+    try:
+        runner = AttemptRunner(registry, init.settings, state, connection.send, init.isolated, stop_signals)
+        # An application may configure logging when it is imported or in a start hook.
+        configure_worker_logging(init.settings.logging)
+        runner.start()
+        runner.startup_threads = frozenset(threading.enumerate())
+        capture_printed_lines(configure_worker_logging(init.settings.logging))
+    except (HandlerModuleError, ValueError) as error:
+        connection.send(WorkerFailed(str(error)), False)
+        return
+    stop_signals.install()  # A start hook may have replaced the signal handlers.
+    if init.isolated:
+        signal.signal(signal.SIGURG, lambda _signum, frame: runner.on_interrupt_signal(frame))
+    record_crashes(memory_fd)  # An earlier crash is reported on standard error.
+    connection.start_threads(runner)
+    start_heap_trimmer()
+    connection.send(WorkerReady(os.getpid(), manifest), False)
+    runner.serve()
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]), int(sys.argv[2]))

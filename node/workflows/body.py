@@ -1,0 +1,1014 @@
+"""What the body of a workflow can do: call, sleep, wait for signals, race and compensate.
+
+Invariants:
+- A synchronous body lets the replay advance whenever it waits. An async body does so when its event loop is idle.
+- Once the function has started to unwind, every durable operation raises `Unwind` and records nothing.
+"""
+
+import asyncio
+import contextlib
+import copy
+import functools
+import math
+import re
+import sys
+import threading
+import weakref
+import zlib
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
+from random import Random, SystemRandom
+from typing import Any, Literal, NoReturn
+
+import msgspec
+
+from quorate.api.selectors import AddressText, check_selector
+from quorate.conversion.converter import Converter
+from quorate.conversion.durations import Duration, to_seconds
+from quorate.conversion.exceptions.task_errors import describe_change, make_task_error
+from quorate.conversion.plain import convert_named, encode_json
+from quorate.conversion.references import HasOutput
+from quorate.conversion.requests import find_converter, normalize_request
+from quorate.conversion.restoration import find_restoration, restoring
+from quorate.conversion.untyped import encode_untyped
+from quorate.errors import QuorateError, TaskCancelledError, find_origin
+from quorate.node.handlers.values import NoRoomError, ValueLostError
+from quorate.node.invocation.arguments import stall
+from quorate.node.invocation.errors import flatten_group, pass_on_error, to_task_error
+from quorate.node.invocation.event_loops import switch_loop
+from quorate.node.workflows.actions import Wait
+from quorate.node.workflows.branches import Branch
+from quorate.node.workflows.children import ChildPayload
+from quorate.node.workflows.closures import find_variables
+from quorate.node.workflows.deadlocks import describe_rejected_wait
+from quorate.node.workflows.execution import Execution
+from quorate.node.workflows.external import ExternalPayload, restore_rejection
+from quorate.node.workflows.loop import SAGAS, OpenSaga, WorkflowLoop, reject_step
+from quorate.node.workflows.nondeterminism import describe_changing_call
+from quorate.node.workflows.races import Race, listening
+from quorate.node.workflows.source_lines import find_source_line
+from quorate.node.workflows.steps import StepPayload
+from quorate.node.workflows.values import RandomStream, RecordedValues
+from quorate.node.workflows.variables import isolate_variables
+from quorate.scheduling.model.addresses import Address, build_address
+from quorate.scheduling.model.handler import Handler, SignalDefinition
+from quorate.scheduling.model.journal import (
+    MAX_CANCELLED_RESTARTS,
+    REPLY_MAX_BYTES,
+    SIGNAL_NAME_DESCRIPTION,
+    SIGNAL_NAME_PATTERN,
+    CallKind,
+    Observed,
+    Raised,
+    Replied,
+    Suspend,
+)
+from quorate.scheduling.model.outcomes import Cancelled, RestartRequested
+from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome
+from quorate.scheduling.model.types import TaskError, TaskId
+from quorate.scheduling.workflows.arguments import CallArguments
+from quorate.scheduling.workflows.calls import Call, Trigger, describe_call
+from quorate.scheduling.workflows.divergence import DivergenceError
+from quorate.scheduling.workflows.published import ObsoleteNamesError
+
+POLLS_MAX = 100_000
+"""How often a body may poll one thing without waiting in between."""
+_HANDLED_AT = "_quorate_handled_at"
+"""The attribute in which an exception has the request count at which the code first handled it."""
+
+
+class _HandleInBody(HasOutput[Any]):
+    """The base of the handles that a body receives. It rejects the methods of a client's handle that need a request."""
+
+    __slots__ = ()
+    _workflow: "Body"
+
+    def __hash__(self) -> int:
+        return zlib.crc32(self.id.encode())  # The hash of a string differs between processes.
+
+    def __repr__(self) -> str:
+        return f"<child {self.id}>"
+
+    def _reject_request(self) -> NoReturn:
+        raise TypeError(
+            "the body of a workflow cannot update or inspect another task, or await or cancel one that is not its "
+            "child, because every replay would repeat the request; "
+            "to inspect or cancel it, pass `handle.id` to a @quorate.step that uses a client; "
+            "to wait for an answer, let it send a signal"
+        )
+
+    info = read = update = retry = state = future = property(_reject_request)
+
+    def signal(self, signal: SignalDefinition | str, value: Any = None, *, key: str = "") -> Any:
+        return self._workflow.send_signal(self._recipient, signal, value, key)
+
+    @property
+    def _recipient(self) -> ExternalPayload:
+        return ExternalPayload(self.id)
+
+
+class ExternalHandle(_HandleInBody):
+    """The handle of a task that is not the workflow's child. It can only be signalled, or passed to another task."""
+
+    def __init__(self, workflow: "Body", task: str, recipient: ExternalPayload) -> None:
+        self.id = task
+        self._workflow = workflow
+        self._payload = recipient
+
+    def __repr__(self) -> str:
+        return f"<handle of task {self.id}>"
+
+    @property
+    def _recipient(self) -> ExternalPayload:
+        return self._payload
+
+    result = exception = done = cancel = property(_HandleInBody._reject_request)
+    __await__ = _HandleInBody._reject_request
+
+
+class ChildHandle(_HandleInBody):
+    """The handle of a workflow's child task or step. It is awaitable, and `asyncio.wait` accepts it."""
+
+    __slots__ = ("__weakref__", "_call", "_converter", "_workflow")
+
+    def __init__(self, workflow: "Body", call: Call, converter: Converter | None) -> None:
+        self.id = call.id
+        self._workflow = workflow
+        self._call = call
+        self._converter = converter
+
+    def done(self) -> bool:
+        """Return whether the call has ended. The code may act on that, so a retry must know that it has asked."""
+        if self._call.has_fired:
+            self._workflow.replay.calls.observe(self._call)
+        else:
+            self._workflow.count_poll(self.id)
+        return self._call.has_fired
+
+    def cancelled(self) -> bool:
+        return self.done() and isinstance(self.exception(), TaskCancelledError)
+
+    def cancel(self, reason: str = "") -> bool:  # noqa: ARG002 - the signature of `Handle.cancel`
+        self._workflow.check_active()
+        self._workflow.replay.calls.cancel(self._call)
+        return not self._call.has_fired or self.cancelled()
+
+    def exception(self, timeout: Duration | None = None) -> QuorateError | None:
+        """Wait for the call, and return its error. An outcome with neither result nor error is a cancellation."""
+        if not self.done():
+            self._workflow.require_sync("`handle.result()`", "`await handle`")
+            with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
+                wait(self._call)
+        self._workflow.replay.calls.observe(self._call)
+        self._call.is_read = True
+        outcome = self._call.outcome
+        assert outcome is not None
+        if outcome.error is not None:
+            return self._workflow.restore_error(self._call, outcome.error)
+        return TaskCancelledError(self.id, "") if outcome.result is None else None
+
+    def result(self, timeout: Duration | None = None) -> Any:
+        if (error := self.exception(timeout)) is not None:
+            raise error
+        is_replaying = self._workflow.is_replaying  # It is always false outside the body.
+        with self._workflow.outside_body():
+            return self._workflow.values.read_result(self._call, self._converter, is_replaying=is_replaying)
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        try:
+            yield from self._workflow.until(self._call).__await__()
+        except asyncio.CancelledError:
+            # As with an asyncio task, cancelling the wait cancels the call. The exception is a function that has
+            # returned, whose children run on.
+            branch = self._workflow.branch
+            if self._workflow.is_active and (branch is None or not branch.spare(self._call)):
+                self.cancel()
+            raise
+        return self.result()
+
+    def add_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
+        if self._workflow.loop is None:
+            raise TypeError("a synchronous workflow cannot use `add_done_callback`; use `quorate.as_completed`")
+        self._call.on_fire(functools.partial(self._notify, callback))
+
+    def remove_done_callback(self, callback: Callable[["ChildHandle"], object]) -> None:
+        # `add_done_callback` has registered a partial whose only argument is the callback.
+        self._call.callbacks = [each for each in self._call.callbacks if getattr(each, "args", None) != (callback,)]
+
+    def _notify(self, callback: Callable[["ChildHandle"], object]) -> None:
+        assert self._workflow.loop is not None
+        self._workflow.replay.calls.observe(self._call)
+        self._workflow.loop.call_soon(callback, self)
+
+
+class AsyncChildHandle(_HandleInBody):
+    """The result of `await f.asubmit(...)` in a workflow, with the methods of an `AsyncHandle`."""
+
+    def __init__(self, handle: ChildHandle) -> None:
+        self.id = handle.id
+        self._handle = handle
+        self._workflow = handle._workflow
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._handle.__await__()
+
+    async def exception(self, timeout: Duration | None = None) -> QuorateError | None:  # noqa: ASYNC109
+        async with asyncio.timeout(to_seconds(timeout)):
+            await self._workflow.until(self._handle._call)
+        return self._handle.exception()
+
+    async def result(self, timeout: Duration | None = None) -> Any:  # noqa: ASYNC109
+        await self.exception(timeout)
+        return self._handle.result()
+
+    async def done(self) -> bool:
+        return self._handle.done()
+
+    async def cancel(self, reason: str = "") -> bool:
+        return self._handle.cancel(reason)
+
+    def add_done_callback(self, _callback: object) -> NoReturn:
+        """Reject `asyncio.wait`. It would call `done` without `await`, and take the coroutine for a true value."""
+        raise TypeError(
+            "asyncio.wait does not accept the handles of `await f.asubmit(...)`; "
+            "use `f.submit(...)`, which does not block in a workflow"
+        )
+
+
+class Body:
+    """The durable operations of a workflow's function, available as `Context.workflow`."""
+
+    def __init__(self, handler: Handler, execution: Execution) -> None:
+        self.handler = handler
+        self.execution = execution
+        self.replay = execution.replay
+        self.values = RecordedValues(execution.replay, execution.values)
+        self.loop: WorkflowLoop | None = None
+        """The event loop, once the function has returned a coroutine."""
+        self.is_in_body = False
+        """Whether the application's code is running, and not the driver."""
+        self.is_blocking = False
+        """Whether the latest wait of the function was in a synchronous call."""
+        self.main: asyncio.Task[Any] | None = None
+        """The branch that runs the function itself, in an async body."""
+        self.has_ended = False
+        self.has_seen_cancellation = False
+        """Whether the cancellation has been raised in the function. That happens once, so that it can clean up."""
+        self.coroutines: weakref.WeakSet[Coroutine[Any, Any, Any]] = weakref.WeakSet()
+        """The calls that may not have been awaited when the attempt unwinds."""
+        self._last_coroutine: tuple[int, str] | None = None
+        """The identity and description of the latest call, until it is awaited or the function has kept it."""
+        self._unawaited_call = ""
+        """Describes a call whose coroutine the function has discarded, until `check_awaited` raises the error."""
+        self._polls: Counter[str] = Counter()
+        """How often the function has polled each thing since it last waited."""
+        self._streams: dict[str, RandomStream] = {}
+        self._new_attribute_reads: list[tuple[Call, AttributeError]] = []
+        """The failed reads of attributes that a deploy has added to the class of a recorded error."""
+
+    def find_generator(self, kind: Literal["random", "uuid"]) -> Random:
+        """Return the generator behind `Context.random` or `Context.uuid`."""
+        if not self.is_in_body or find_restoration() is not None:
+            # The caller is the default factory of a field. Its value is recorded, so a replay does not call it again,
+            # and it must not advance the body's own sequence.
+            return SystemRandom()
+        if kind not in self._streams:
+            self._streams[kind] = RandomStream(self.replay, kind)
+        return self._streams[kind].generator
+
+    def _read_random_marks(self) -> dict[str, bytes]:
+        return {kind: stream.read_mark() for kind, stream in self._streams.items()}
+
+    def check_reads(self) -> None:
+        """Raise `DivergenceError` if the code has shifted its random values, or missed a new attribute of an error."""
+        for stream in self._streams.values():
+            stream.check()
+        while self._new_attribute_reads:
+            call, missing = self._new_attribute_reads.pop(0)
+            # After `hasattr`, or `getattr` with a default, the traceback has only the frame that raised the error.
+            if missing.__traceback__ is not None and missing.__traceback__.tb_next is not None:
+                raise DivergenceError(
+                    f"the code reads the attribute `{missing.name}` of the error of {describe_call(call.record)}, "
+                    "which was recorded before its class had that attribute; give the attribute a default in the class"
+                )
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the function has neither ended nor started to unwind."""
+        return self.execution.outcome is None and not self.has_ended
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the running code has run before or is being unwound, so that its output should be suppressed."""
+        execution = self.execution
+        return self.is_in_body and (execution.outcome is not None or self.replay.position <= execution.replayed)
+
+    @property
+    def branch(self) -> Branch | None:
+        """The asyncio task that is running, in an async body."""
+        return None if self.loop is None else self.loop.branches.current
+
+    @property
+    def validated(self) -> set[bytes]:
+        return self.values.validated
+
+    @property
+    def attempt_outcome(self) -> AttemptOutcome | None:
+        return self.execution.attempt_outcome
+
+    def report_progress(self, done: float, total: float | None, message: str) -> None:
+        if self.is_active:
+            self.execution.report.progress = done, total, message
+
+    def create_loop(self) -> None:
+        """Make the body async. Under a regular decorator, only calling the function shows that it is."""
+        self.loop = WorkflowLoop(self.replay, self._start_timer, self, self._hold_deadlocked)
+        self.execution.report.loop = self.loop
+
+    def check_active(self) -> None:
+        """Raise an exception unless the caller may perform a durable operation now."""
+        reject_step()
+        if threading.get_ident() != self.execution.thread:
+            raise RuntimeError(
+                "a workflow cannot make calls from another thread, because a replay could order them differently; "
+                "use `f.submit(...)` and `quorate.gather` to run tasks in parallel"
+            )
+        if self.has_ended:
+            raise asyncio.CancelledError  # This is a background task that the function has left behind.
+        if self.execution.outcome is not None:
+            self.execution.unwind(self.execution.outcome)
+
+    def require_sync(self, operation: str, advice: str) -> None:
+        """Like `check_active`, but also reject a blocking operation in an async body."""
+        self.check_active()
+        if self.loop is not None:
+            raise TypeError(f"{operation} would block the async workflow {self.handler.name}; use {advice}")
+
+    # --- Waiting ---
+
+    def advance(self, *, is_blocking: bool = False) -> Wait | None:
+        """Deliver the next event and return None, or return how long to wait before the next try.
+
+        With `is_blocking`, the function is in a synchronous call, so it waits on its thread instead.
+        """
+        self.check_active()
+        self._polls.clear()
+        self.is_blocking = is_blocking
+        with self.outside_body():
+            self.check_reads()
+            while (wait := self.execution.work()) is not None:
+                if not is_blocking:
+                    return wait
+                self.execution.host.block(wait.timeout_s)
+            self.replay.advance()
+        return None
+
+    def count_poll(self, subject: str) -> None:
+        """Raise an error in a busy wait, which would never end."""
+        self._polls[subject] += 1
+        if self._polls[subject] > POLLS_MAX:
+            raise RuntimeError(
+                f"the workflow {self.handler.name} is in a busy wait, but its calls, signals and clock advance only "
+                "while it waits; wait for the handle or signal itself, or sleep for more than 0 seconds in the loop"
+            )
+
+    def load(self, stored: bytes) -> Any:
+        """Return the JSON data of a dependency's result."""
+        with self.outside_body():
+            return self.execution.values.load(stored)
+
+    @contextlib.contextmanager
+    def outside_body(self) -> Iterator[None]:
+        """Run the runtime's own code. An error in the block ends the attempt, and is not raised in the function."""
+        was_in_body = self.is_in_body
+        self.is_in_body = False
+        try:
+            with switch_loop(None):  # A step may use asyncio itself.
+                yield
+        except DivergenceError as error:
+            self.diverge(error)
+        except NoRoomError:
+            self.execution.unwind(NO_ROOM)
+        except ValueLostError as error:
+            self.execution.context.give_up_if_lost()
+            self.execution.check_active()
+            self.execution.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
+        # The function must not handle an error that its journal does not have.
+        except Exception as error:  # noqa: BLE001
+            self.execution.unwind(describe_runtime_error(error))
+        finally:
+            self.is_in_body = was_in_body
+
+    def diverge(self, error: DivergenceError) -> NoReturn:
+        """Unwind the function, and hold the workflow because its code does not match its journal."""
+        if self.loop is not None and (deadlock := self.loop.describe_deadlock(is_idle=False)):
+            # The real cause is a wait for a shared object, which an earlier attempt has passed and this one has not.
+            self._hold_deadlocked(deadlock)
+        self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
+
+    def check_error(self, error: BaseException) -> None:
+        """Hold the workflow if asyncio has raised an error because of an object of another event loop.
+
+        The error depends on the process and not on the journal, so it must cause no failure and no compensation.
+        """
+        if self.loop is not None and (deadlock := describe_rejected_wait(error)):
+            self._hold_deadlocked(deadlock)
+
+    def _hold_deadlocked(self, reason: str) -> NoReturn:
+        self.execution.unwind(stall("deadlocked", reason))
+
+    def restore_error(self, call: Call, error: TaskError) -> QuorateError:
+        """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
+        if call.record.kind in ("find", "send"):
+            return restore_rejection(call, error)
+        fields = self._keep_first_wording(call, error).to_fields()
+        if not self.handler.name.startswith("builtin."):  # A ready-made workflow treats all errors alike.
+            change = describe_change(fields, was_raised_here=call.record.kind == "step")
+            if change:
+                self.diverge(DivergenceError(f"{describe_call(call.record)} failed with {error.type}, but {change}"))
+        return make_task_error(call.id, fields, functools.partial(self._note_new_attribute, call))
+
+    def _keep_first_wording(self, call: Call, error: TaskError) -> TaskError:
+        """Return an error in the words in which the workflow first saw it, even if this release has other words."""
+        assert call.outcome is not None
+        name = str(call.position - 1)  # This is the position of the `Ended` entry.
+        if recorded := self.replay.observations.find("message", name):
+            return error.with_message(msgspec.json.decode(recorded[0].value or b'""', type=str))
+        if error.coded is not None:
+            wording = msgspec.json.encode(error.text)
+            self.replay.observations.record(Observed("message", name, wording, namespace=call.outcome.namespace))
+        return error
+
+    def _note_new_attribute(self, call: Call, missing: AttributeError) -> None:
+        if self.is_in_body:
+            self._new_attribute_reads.append((call, missing))
+
+    def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
+        """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
+        self.check_active()
+        self.replay.calls.watch(triggers)
+        try:
+            while not any(trigger.has_fired for trigger in triggers):
+                if not is_shielded:
+                    self._check_cancellation()
+                self.advance(is_blocking=True)
+        finally:
+            self.replay.calls.unwatch(triggers)
+
+    def _check_cancellation(self) -> None:
+        """Raise the workflow's cancellation once. In an async body, only the main branch receives it."""
+        is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation
+        if is_due and (self.loop is None or asyncio.current_task() is self.main):
+            self.has_seen_cancellation = True
+            raise Cancelled if self.loop is None else asyncio.CancelledError
+
+    def restart(self, arguments: bytes) -> NoReturn:
+        """End the function for a restart, or raise a cancellation that the previous run has passed on.
+
+        A cancellation is delivered only at a wait, so a function that always restarts without waiting would never see
+        it. Such a function may go on while it reads the signals that precede the cancellation, up to a limit.
+        """
+        request = self.replay.early_cancellation
+        has_read_signals = bool(self.replay.messages.read_counts)
+        if request is not None and (not has_read_signals or request.restarts >= MAX_CANCELLED_RESTARTS):
+            self.block(self.replay.cancellation, is_shielded=True)
+            self._check_cancellation()
+        raise RestartRequested(arguments)
+
+    async def until(self, trigger: Trigger) -> None:
+        """Wait for a trigger in an async body."""
+        self.check_active()
+        if self.loop is None:
+            raise TypeError(f"the workflow {self.handler.name} cannot await, because it is not an `async def` function")
+        if not trigger.has_fired:
+            future = self.loop.create_future()
+            with listening(trigger, lambda: None if future.done() else future.set_result(None)):
+                await future
+
+    async def await_shielded(self, triggers: Iterable[Trigger]) -> None:
+        """Wait for each trigger in turn, and only then raise a cancellation that has arrived meanwhile."""
+        cancellation = None
+        for trigger in triggers:
+            while not trigger.has_fired:
+                try:
+                    await self.until(trigger)
+                except asyncio.CancelledError as caught:
+                    self.check_active()
+                    cancellation = caught
+        if cancellation is not None:
+            raise cancellation
+
+    @contextlib.contextmanager
+    def timeout(self, timeout: Duration | None, problem: str) -> Iterator[Callable[[Trigger], None]]:
+        """Yield a function that waits for a trigger, and raises `TimeoutError` with `problem` if the time is over.
+
+        All its calls share one timer. That starts only when one of them blocks, so an available value adds no entry.
+        """
+        seconds = math.inf if timeout is None else _to_seconds(timeout)
+        due_ms = None if seconds == math.inf else self.replay.timers.now_ms + math.ceil(seconds * 1000)
+        timer: Call | None = None
+
+        def wait(trigger: Trigger) -> None:
+            nonlocal timer
+            if timer is None and not trigger.has_fired and due_ms is not None and due_ms > self.replay.timers.now_ms:
+                timer = self._start_timer(due_ms)
+            if timer is not None:
+                self.block(trigger, timer)
+            elif due_ms is None:
+                self.block(trigger)
+            if not trigger.has_fired:
+                self.count_poll(problem)  # A loop with a timeout of 0 never blocks.
+                raise TimeoutError(f"{problem} within {seconds:g} s")
+
+        try:
+            yield wait
+        finally:
+            if timer is not None and self.is_active:
+                self.replay.calls.cancel(timer)
+
+    def _start_timer(self, due_ms: int) -> Call:
+        """Request a timer. It belongs to the open sagas, so a retry that runs one of them again discards it."""
+        self.check_active()
+        self.check_awaited()
+        self._note_handled_error()
+        timer = self.replay.calls.start_timer(due_ms, find_source_line())
+        for saga in SAGAS.get():
+            saga.block.add(timer)
+        return timer
+
+    def sleep(self, duration: Duration) -> None:
+        self.require_sync("`sleep`", "`await asyncio.sleep(seconds)`")
+        with contextlib.suppress(TimeoutError), self.timeout(_to_seconds(duration), "") as wait:
+            wait(Trigger())  # Nothing fires this trigger, so the timeout ends the wait.
+
+    # --- Calls ---
+
+    def prepare(
+        self,
+        request: Mapping[str, Any],
+        step: Handler | None = None,
+        *,
+        is_detached: bool = False,
+        compensates: bool = False,
+    ) -> Callable[[], Any]:
+        """Check a call and copy its arguments. Return a function that requests the call and returns its handle.
+
+        The two are separate because a compensation, or a call in a coroutine, is requested later than it is written.
+        """
+        self.check_active()
+        self.check_awaited()
+        kind: CallKind = "detached" if is_detached else "task"
+        if step is not None:
+            kind = "step"
+        if kind == "task" and (field := next(filter(request.get, ("key", "unique_key")), None)):
+            raise TypeError(
+                f"{field}: the child of a workflow is submitted exactly once and cannot be another submission's "
+                "duplicate; omit the option, or use `quorate.current().submit_detached`"
+            )
+        if step is not None and request.get("after"):
+            raise TypeError(f"step {step.name} cannot receive a handle; pass the result instead")
+        line = find_source_line()
+        converter = find_converter(request)
+        handles_error = self._note_handled_error()
+        normalized = normalize_request(request)
+        args = normalized.get("args") or {}
+        arguments = self._identify_arguments(args, converter)
+        dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
+        if step is None:
+            payload: Any = ChildPayload(copy.deepcopy(request), isolate_variables())
+        else:
+            closure = find_variables(step.function, self.handler.function)
+            payload = StepPayload(step, encode_json(args), isolate_variables(), closure)
+
+        def start() -> ChildHandle | ExternalHandle:
+            call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
+            call.payload = payload
+            call.dependencies = dependencies
+            call.is_read = compensates  # The saga reads the outcome.
+            call.handles_error = handles_error
+            if kind == "detached":  # If it is a duplicate, only its key leads to the task that exists.
+                return ExternalHandle(self, call.id, ExternalPayload(_find_address(request) or call.id))
+            return ChildHandle(self, call, converter)
+
+        return start
+
+    def _identify_arguments(self, data: Any, converter: Converter | None) -> CallArguments:
+        """Return what a call is matched by. An encoder of the application may encrypt, so its first output is used."""
+        if converter is not None and converter.compare_arguments and converter.codecs.custom:
+            with self.outside_body():
+                data = self.values.encodings.stabilize(converter, data)
+        return CallArguments(data, converter)
+
+    def _request(
+        self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
+    ) -> Call:
+        """Request a call. Unless it is detached, it belongs to the running branch and its sagas."""
+        self.check_active()
+        if self.loop is not None and not compensates:
+            self.loop.branches.check_due()
+        try:
+            call = self.replay.calls.request(kind, name, arguments, line, compensates=compensates)
+        except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
+            self.execution.unwind(describe_runtime_error(error))
+        call.origin = None if self.branch is None else self.branch.origin
+        for saga in SAGAS.get():
+            saga.block.add(call)
+        if kind == "detached":
+            return call
+        if not compensates:  # An enclosing saga that fails must not cancel a compensation.
+            for saga in SAGAS.get():
+                saga.started.append(call)
+        if self.branch is not None:
+            self.branch.add(call)
+        return call
+
+    def _note_handled_error(self) -> bool:
+        """Return whether the code is handling an exception. If that later fails the workflow, a retry must know."""
+        error = sys.exception()
+        if error is not None:
+            # The note is in the exception, because a reference to it would keep its frames for the whole workflow.
+            vars(error).setdefault(_HANDLED_AT, self.replay.calls.request_count)
+        return error is not None
+
+    def describe_failure(self, exception: BaseException | None) -> Raised:
+        """Describe for the journal how the function has ended, and what a retry does with each call."""
+        chain = [] if exception is None else list(_walk_errors(exception, set()))
+        causes = [cause for error in chain for cause in _find_causes(error, self.replay.timers.last_expired)]
+        handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
+        raised = self.replay.describe_failure(set(causes), handled_at, self._read_random_marks())
+        # Parallel calls may have failed too, although only the first error has reached the function.
+        failed = [*causes, *raised.repeated] if causes else []
+        return msgspec.structs.replace(raised, failed_calls=self.replay.calls.list_failed(failed))
+
+    def submit_async(self, request: Mapping[str, Any]) -> Any:
+        return AsyncChildHandle(self.prepare(request)())
+
+    def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
+        """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
+        start = self.prepare(request, handler if is_step else None)
+        if self.loop is None and asyncio._get_running_loop() and handler.is_async:
+            raise TypeError(
+                f"the workflow {self.handler.name} cannot call {handler.name} inside `asyncio.run`; "
+                "declare the workflow with `async def`, or make the call without an event loop and without `await`"
+            )
+        if self.loop is not None and handler.is_async:
+            return self._create_coroutine(handler.name, start)
+        if not is_step:
+            name = getattr(handler.function, "__name__", "f")
+            self.require_sync(f"calling the synchronous task {handler.name}", f"`await {name}.submit(...)`")
+        return self._start_and_block(start)
+
+    def _create_coroutine(self, name: str, start: Callable[[], ChildHandle]) -> Any:
+        coroutine: Any = self._start_and_await(start)
+        self._last_coroutine = id(coroutine), f"{name} at {find_source_line()}"
+        coroutine.__qualname__ = name  # Python names it if it is never awaited.
+        self.coroutines.add(coroutine)
+        return coroutine
+
+    def _start_and_block(self, start: Callable[[], ChildHandle]) -> Any:
+        """Request a call and return its result. If the workflow is cancelled meanwhile, cancel the call too."""
+        handle = start()
+        try:
+            self.block(handle._call)
+        except (Cancelled, asyncio.CancelledError):
+            handle.cancel()
+            raise
+        return handle.result()
+
+    async def _start_and_await(self, start: Callable[[], ChildHandle]) -> Any:
+        self.check_awaited()
+        return await start()
+
+    def on_callback_done(self) -> None:
+        """Stop watching the latest coroutine. The function has kept it, and may still await, cancel or close it."""
+        self._last_coroutine = None
+
+    def on_unawaited(self, coroutine: Any, *, is_statement: bool) -> None:
+        """Note a coroutine that was freed without being awaited or closed.
+
+        It counts only if it is the latest call, or if a statement has just discarded it. Any other one may be a spare
+        that a `break` has dropped, or the garbage collector may have found it at a time that no replay repeats.
+        """
+        if self._last_coroutine is not None and self._last_coroutine[0] == id(coroutine):
+            self._unawaited_call = self._last_coroutine[1]
+        elif is_statement:
+            self._unawaited_call = f"{coroutine.__qualname__} at {find_source_line()}"
+
+    def check_awaited(self) -> None:
+        """Raise an error if the function has discarded a call at once, for which Python would only print a warning."""
+        call = self._unawaited_call
+        self._unawaited_call = ""
+        self._last_coroutine = None
+        if call:
+            advice = "an `async def` workflow, or `quorate.sleep` to sleep" if self.loop is None else "`await`"
+            raise TypeError(f"the call of {call} was never awaited; use {advice}, or `.submit(...)` to start a task")
+
+    # --- Other workflows ---
+
+    def open_handle(self, task: str, handler: str = "") -> ExternalHandle:
+        """Return a handle for a task ID or an `AddressText`."""
+        if type(task) not in (str, AddressText):
+            raise TypeError(f"task: got {task!r:.80}, expected a task ID")
+        check_selector(task)
+        target = str(task)  # The journal encodes only plain strings.
+        return ExternalHandle(self, target, ExternalPayload(target, handler))
+
+    def find(self, handler: str, keys: Mapping[str, Any]) -> ExternalHandle:
+        self.require_sync("`f.find(...)`", "`await f.afind(...)`")
+        return self.open_handle(self._start_find(handler, keys))
+
+    async def find_async(self, handler: str, keys: Mapping[str, Any]) -> ExternalHandle:
+        return self.open_handle(await self._start_find(handler, keys))
+
+    def _start_find(self, handler: str, keys: Mapping[str, Any]) -> Any:
+        payload = ExternalPayload(str(build_address(handler, **keys)), handler)
+        return self._call_external("find", handler, CallArguments(dict(keys)), payload)
+
+    def send_signal(self, recipient: ExternalPayload, signal: SignalDefinition | str, value: Any, key: str) -> Any:
+        """Signal a workflow. In an async body, return a coroutine that does so."""
+        if key:
+            raise TypeError("key: a signal from the body of a workflow is sent exactly once; omit the idempotency key")
+        if not isinstance(signal, str):
+            name = signal.name
+            converter = signal.converter
+            data = self.values.encode_signal(signal, value, recipient.target)
+        elif re.fullmatch(SIGNAL_NAME_PATTERN, signal):
+            name = signal
+            converter = None
+            data = convert_named("value", encode_untyped, value, advice="pass a `quorate.Signal` of its type")
+        else:
+            raise ValueError(f"signal name {signal!r:.80}: expected {SIGNAL_NAME_DESCRIPTION}")
+        self.check_active()
+        arguments = self._identify_arguments({"to": recipient.target, "value": data}, converter)
+        return self._call_external("send", name, arguments, recipient._replace(value=encode_json(data)))
+
+    def signal_with_start(
+        self, request: Mapping[str, Any], signal: SignalDefinition | str, value: Any
+    ) -> ExternalHandle:
+        self.require_sync("`f.signal_with_start(...)`", "`await f.asignal_with_start(...)`")
+        recipient = self._describe_start(request)
+        return self.open_handle(self.send_signal(recipient, signal, value, ""))
+
+    async def signal_with_start_async(
+        self, request: Mapping[str, Any], signal: SignalDefinition | str, value: Any
+    ) -> ExternalHandle:
+        recipient = self._describe_start(request)
+        return self.open_handle(await self.send_signal(recipient, signal, value, ""))
+
+    def _describe_start(self, request: Mapping[str, Any]) -> ExternalPayload:
+        address = _find_address({"namespace": self.execution.context.namespace, **request})
+        return ExternalPayload(address, start=ChildPayload(copy.deepcopy(request), isolate_variables()))
+
+    def _call_external(self, kind: CallKind, name: str, arguments: CallArguments, payload: ExternalPayload) -> Any:
+        """Make a `find` or `send` call. Return its result or, in an async body, a coroutine."""
+        self.check_active()
+        self.check_awaited()
+        line = find_source_line()
+        handles_error = self._note_handled_error()
+
+        def start() -> ChildHandle:
+            call = self._request(kind, name, arguments, line)
+            call.handles_error = handles_error
+            call.payload = payload
+            return ChildHandle(self, call, None)
+
+        if self.loop is None:
+            return self._start_and_block(start)
+        return self._create_coroutine("signal" if kind == "send" else "afind", start)
+
+    # --- Signals and races ---
+
+    def _has_unread(self, signal: SignalDefinition) -> bool:
+        """Return whether a signal has an unread value, without converting it. This may block to load the backlog."""
+        self.check_active()
+        if signal._is_update:
+            self.replay.messages.note_update(signal.name)
+        if signal not in self.handler.declared_signals:
+            self.execution.report.undeclared_signals[signal.name] = None
+        if self.execution.driver.journal.needs_backlog(signal.name):
+            with self.outside_body():
+                self.execution.load_backlog(signal.name)
+        return self.replay.messages.peek(signal.name) is not None
+
+    def _find_signal(self, signal: SignalDefinition) -> list[Any]:
+        """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
+        if not self._has_unread(signal):
+            return []
+        with self.outside_body():
+            return self.values.find_signal(signal, self.execution.load_backlog)
+
+    def get_signal(self, signal: SignalDefinition, timeout: Duration | None) -> Any:
+        self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
+        with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
+            while not (found := self._find_signal(signal)):
+                arrival = self.replay.messages.begin_wait(signal.name, find_source_line())
+                with listening(arrival, lambda: None):  # A signal counts as awaited only while it has a callback.
+                    wait(arrival)
+        return self._read_signal(signal, found[0])
+
+    async def await_signal(self, signal: SignalDefinition) -> Any:
+        self.check_awaited()
+        while not (found := self._find_signal(signal)):
+            await self.until(self.replay.messages.begin_wait(signal.name, find_source_line()))
+        return self._read_signal(signal, found[0])
+
+    def _read_signal(self, signal: SignalDefinition, value: Any) -> Any:
+        return signal._receive(self, self.replay.messages.take(signal.name), value)
+
+    def reply(self, position: int, converter: Converter, value: Any) -> None:
+        """Reply to the update at a position of the journal."""
+        self.check_active()
+        recorded = self.replay.messages.find_recorded_reply(position)
+        was_accepted = recorded is not None and recorded.rejection is None
+        # A validator must not reject in a replay the reply that the caller has already received.
+        with restoring(is_exact=False) if was_accepted else contextlib.nullcontext():
+            data = converter.encode_result(value, trusts_records=True)
+        with self.outside_body():
+            stored, size = self.values.store_reply(position, data)
+        if size > REPLY_MAX_BYTES:
+            raise ValueError(f"the reply to {converter.name} has {size:,} bytes; the limit is {REPLY_MAX_BYTES:,}")
+        self.answer(Replied(position, stored))
+
+    def answer(self, answer: Replied) -> None:
+        """Record a reply or a rejection whose value is already in its stored form."""
+        self.check_active()
+        self._note_handled_error()
+        try:
+            self.replay.messages.reply(answer)
+        except DivergenceError as error:
+            self.diverge(error)
+
+    def publish(self, name: str, value: bytes) -> None:
+        try:
+            self.replay.publications.set(name, value, self.replay.moment)
+        except ObsoleteNamesError as error:
+            self.diverge(DivergenceError(str(error)))
+
+    def gather(self, handles: Sequence[ChildHandle], timeout: Duration | None) -> list[Any]:
+        self.require_sync("`quorate.gather`", "`await asyncio.gather(*handles)`")
+        results = []
+        with self.timeout(timeout, "the tasks did not finish") as wait:
+            for handle in handles:
+                if not isinstance(handle, ChildHandle):
+                    raise TypeError(f"quorate.gather: got {handle!r:.80}, expected a handle from `f.submit(...)`")
+                wait(handle._call)
+                results.append(handle.result())
+        return results
+
+    def as_completed(self, items: Iterable[Any], timeout: Duration | None) -> Iterator[Any]:
+        """Yield each handle when it has ended and each signal when it has a value, in journal order."""
+        self.require_sync("iterating over `quorate.as_completed`", "`async for`")
+        items = list(dict.fromkeys(items))
+        race = self._start_race(items)
+        with self.timeout(timeout, "the tasks and signals did not complete") as wait:
+            for _ in items:
+                while (item := race.take()) is None:
+                    with race.watch() as change:
+                        wait(change)
+                yield item
+
+    async def as_completed_async(self, items: Iterable[Any], timeout: Duration | None) -> AsyncIterator[Any]:  # noqa: ASYNC109
+        """Like `as_completed`, but also yield futures, and the branch of each coroutine."""
+        self.check_active()
+        self.check_awaited()
+        deadline = None if timeout is None else self.replay.timers.now_ms / 1000 + _to_seconds(timeout)
+        items = [asyncio.create_task(item) if asyncio.iscoroutine(item) else item for item in dict.fromkeys(items)]
+        race = self._start_race(items)
+        for _ in items:
+            while (item := race.take()) is None:
+                with race.watch() as change:
+                    async with asyncio.timeout_at(deadline):  # It must not span the `yield`.
+                        await self.until(change)
+            yield item
+
+    def _start_race(self, items: Iterable[Any]) -> Race:
+        race = Race(self.replay, self._has_unread, self._find_signal)
+        for item in items:
+            if isinstance(item, ChildHandle):
+                race.add_call(item, item._call)
+            elif isinstance(item, AsyncChildHandle):
+                race.add_call(item, item._handle._call)
+            elif asyncio.isfuture(item):
+                race.add_future(item)
+            elif not isinstance(item, HasOutput) and hasattr(item, "_workflow"):  # `Signal` is in a higher layer.
+                race.add_signal(item)
+            else:
+                raise TypeError(
+                    f"quorate.as_completed: got {item!r:.80}, expected a handle from `f.submit(...)`, a signal or, "
+                    "in an async workflow, a coroutine or an asyncio task"
+                )
+        return race
+
+    # --- Sagas ---
+
+    def enter_saga(self) -> OpenSaga:
+        """Begin to collect the calls and tasks which the current asyncio task and its children start."""
+        self.check_active()
+        block = self.replay.sagas.enter(self.replay.calls.request_count)
+        for stream in self._streams.values():
+            stream.follow_seed()
+        block.random_marks = self._read_random_marks()
+        saga = OpenSaga([], block)
+        SAGAS.set((*SAGAS.get(), saga))
+        return saga
+
+    def exit_saga(
+        self, saga: OpenSaga, starts: Sequence[Callable[[], ChildHandle]], raised: BaseException | None
+    ) -> Iterator[Trigger]:
+        """After an exception, end what was started and compensate in reverse. The caller must wait for each trigger."""
+        SAGAS.set(tuple([each for each in SAGAS.get() if each is not saga]))
+        if raised is None or not self.is_active or find_restart(raised):
+            return
+        self.check_error(raised)
+        vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
+        yield from self._end_started_work(saga)
+        if starts:
+            self.replay.sagas.begin_compensation(saga.block, self.replay.calls.request_count)
+        for start in reversed(starts):
+            yield from self._compensate(saga, start()._call, raised)
+        self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
+
+    def _end_started_work(self, saga: OpenSaga) -> Iterator[Trigger]:
+        """End the branches and calls of a failed saga, so that no compensation overtakes the call that it undoes."""
+        if self.loop is not None:
+            # The generator is lazy, so that it includes the calls that are requested before the ending acts.
+            yield self.loop.branches.end(saga.started, (each for each in saga.started if isinstance(each, Call)))
+        calls = [each for each in saga.started if isinstance(each, Call)]
+        for call in calls:
+            self.replay.calls.cancel(call)
+            self.replay.calls.observe(call)  # If the code goes on after the saga, a retry must not repeat this call.
+            call.is_read = True
+        yield from calls
+
+    def _compensate(self, saga: OpenSaga, call: Call, raised: BaseException) -> Iterator[Trigger]:
+        """Wait for one compensation. If it fails, wait for an operator, who has it repeated or skipped."""
+        saga.block.add(call)
+        saga.block.compensations.insert(0, call)
+        if not self.replay.recorded.has_current_round(call):
+            described = pass_on_error(raised)
+            call.cause = f"{described.type}: {described.message}" if described.message else described.type
+        yield call
+        interventions = self.execution.report.interventions
+        while call.outcome is not None and call.outcome.result is None:
+            error = call.outcome.error
+            cause = "was cancelled" if error is None else f"failed with {error.type}: {error.text}"
+            problem = f"the compensation {describe_call(call.record)} {cause}"
+            # Parallel sagas can have several failed compensations. An operator sees only the first, and skips only it.
+            is_shown = not interventions
+            interventions.append(problem)
+            release = self.replay.release
+            yield release
+            interventions.remove(problem)
+            if is_shown and self.replay.is_skip(release):
+                return
+            call = self.replay.calls.repeat(call)
+            for each in (*SAGAS.get(), saga):
+                each.block.add(call)
+            yield call
+
+
+def describe_runtime_error(exception: Exception) -> Suspend:
+    """Hold a workflow after an error in Quorate's own code, because another peer or release may still continue it."""
+    error = to_task_error(exception)
+    return stall("diverged", f"the workflow runtime cannot continue the journal: {error.type}: {error.message}")
+
+
+def _find_address(request: Mapping[str, Any]) -> str:
+    """Return the address that the key of a request gives to its task, or "" if it has no key."""
+    namespace = request.get("namespace") or ""
+    if request.get("unique_key"):
+        return str(Address(namespace, request["unique_key"], request["handler"]))
+    return str(Address(namespace, request["key"])) if request.get("key") else ""
+
+
+def _to_seconds(duration: Duration) -> float:
+    seconds: object = to_seconds(duration)
+    if not isinstance(seconds, int | float) or math.isnan(seconds):
+        raise TypeError(f"got {duration!r:.80}, expected seconds or a timedelta")
+    return seconds
+
+
+def find_restart(error: BaseException) -> RestartRequested | None:
+    """Return the request for a restart, if an exception is only that. A `TaskGroup` wraps it in a group."""
+    first, *others = flatten_group(error)
+    return first if isinstance(first, RestartRequested) and not others else None
+
+
+def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException]:
+    """Yield an exception and those that have led to it. The chain is not followed beyond the error of a call."""
+    seen.add(id(error))
+    yield error
+    if _find_causes(error, None):
+        return  # If this call was a fallback, the context is the earlier error, which the code has already handled.
+    members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    for cause in (*members, error.__cause__ or error.__context__):
+        if cause is not None and id(cause) not in seen:
+            yield from _walk_errors(cause, seen)
+
+
+def _find_causes(error: BaseException, expired: TaskId | None) -> list[TaskId]:
+    """Return the call that has raised an exception, if any. A timeout results from the `expired` timer."""
+    origin = error if isinstance(error, TaskCancelledError) else find_origin(error)
+    if origin is not None:
+        return [TaskId(origin.task)]
+    return [expired] if isinstance(error, TimeoutError) and expired is not None else []

@@ -1,0 +1,128 @@
+"""The part of the driver that submits children, and the conversion of their calls into tasks."""
+
+import contextvars
+import itertools
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from quorate.consensus.protocol.commands import Refused
+from quorate.node.handlers.effects import EffectBuffer
+from quorate.node.invocation.errors import to_task_error
+from quorate.node.workflows.actions import Action, ChildrenStaged, StageChildren
+from quorate.node.workflows.journal import (
+    BATCH_BYTES,
+    BATCH_RECORDS,
+    CAPACITY_DELAY_MS,
+    DELAYING_REJECTIONS,
+    JournalClient,
+    to_staging_error,
+)
+from quorate.node.workflows.variables import isolate_variables
+from quorate.scheduling.model.effects import EXCEEDED_LIMITS
+from quorate.scheduling.model.journal import MAX_UNFINISHED_CHILDREN, Ended, Record
+from quorate.scheduling.model.task import TaskError
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import Replay
+
+CAPACITY_DELAY_MAX_MS = 30_000
+
+
+class ChildPayload(NamedTuple):
+    request: Mapping[str, Any]
+    variables: contextvars.Context
+    """The context variables of the call, for the submit middleware."""
+
+
+class ChildSubmitter:
+    """Submits the queued children in batches, in the order of their requests."""
+
+    def __init__(self, replay: Replay, journal: JournalClient) -> None:
+        self.delayed_until_ms: int | None = None
+        """The Unix time until which the queued children wait for capacity."""
+        self.delay_reason = ""
+        self._replay = replay
+        self._journal = journal
+        self._batch_size = BATCH_RECORDS
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a limit keeps the queued children from being submitted."""
+        return (
+            self.delayed_until_ms is not None
+            or len(self._replay.recorded.unfinished_children) >= MAX_UNFINISHED_CHILDREN
+        )
+
+    def submit(self, room: int) -> Action | None:
+        """Stage as many of the queued children as the limits allow, if any. The journal has `room` for more calls."""
+        if not self._replay.calls.queued_children or (self.delayed_until_ms or 0) > self._journal.now_ms:
+            return None
+        self.delayed_until_ms = None
+        vacancies = MAX_UNFINISHED_CHILDREN - len(self._replay.recorded.unfinished_children)
+        calls = []
+        for call in itertools.islice(self._replay.calls.queued_children, max(0, min(room, self._batch_size))):
+            if not call.is_cancelled:  # A cancelled child is recorded as ended, and never submitted.
+                vacancies -= 1
+            if vacancies < 0:
+                break
+            calls.append(call)
+        if not calls:
+            return None
+        # The records of the children must not overtake the buffered ones.
+        return StageChildren(calls) if self._journal.can_write_all else self._journal.write()
+
+    def on_staged(self, staged: ChildrenStaged) -> None:
+        self._journal.prepare(staged.records, staged.tasks, on_answer=partial(self._on_answer, staged))
+
+    def _on_answer(self, staged: ChildrenStaged, rejection: Refused | None) -> None:
+        replay = self._replay
+        if rejection is None:
+            self._batch_size = min(2 * self._batch_size, BATCH_RECORDS)
+            replay.calls.on_children_written(staged.count)
+        elif rejection.reason == "journal_full" or not staged.tasks:
+            self._journal.give_up(rejection)
+        elif staged.count > 1:
+            self._batch_size = staged.count // 2  # Find the child that was rejected, or submit as many as fit.
+        elif rejection.reason in DELAYING_REJECTIONS:
+            self.delayed_until_ms = find_retry_time(replay, self._journal)
+            self.delay_reason = rejection.detail
+        else:  # The rejection becomes the outcome of this one child.
+            call = replay.calls.queued_children[0]
+            ended = _reject(call, to_staging_error(rejection), is_limit=rejection.reason in EXCEEDED_LIMITS)
+            self.on_staged(ChildrenStaged(1, [call.record, ended], ()))
+
+
+def find_retry_time(replay: Replay, journal: JournalClient) -> int:
+    """Return the Unix time at which to repeat a delayed call. The delay grows with the time since the last entry."""
+    now_ms = journal.now_ms
+    waited_ms = now_ms - replay.timers.now_ms
+    return now_ms + min(max(waited_ms // 4, CAPACITY_DELAY_MS), CAPACITY_DELAY_MAX_MS)
+
+
+def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStaged:
+    """Build the tasks of as many calls as fit into one write. This runs the application's middleware, and may block."""
+    records: list[Record] = []
+    count = 0
+    for call in calls:
+        if buffer.size_bytes > BATCH_BYTES:
+            break
+        count += 1
+        records += [call.record, *_stage(call, buffer)]
+    return ChildrenStaged(count, records, buffer.take_tasks())
+
+
+def _stage(call: Call, buffer: EffectBuffer) -> list[Ended]:
+    """Add a child to the buffer, or return its outcome if it will not be submitted."""
+    if call.is_cancelled:
+        return [Ended(call.id)]
+    buffer.exceeded = None
+    try:
+        isolate_variables(call.payload.variables).run(buffer.add_request, call.payload.request, call.id)
+    # The checks depend on the cluster's state and on middleware, so a replay must find their result in the journal.
+    except Exception as error:  # noqa: BLE001
+        return [_reject(call, to_task_error(error), is_limit=error is buffer.exceeded)]
+    return []
+
+
+def _reject(call: Call, error: TaskError, *, is_limit: bool) -> Ended:
+    return Ended(call.id, error=error, rejection="limit" if is_limit else "invalid")

@@ -1,0 +1,406 @@
+"""Decide what one attempt of a workflow does next. The driver takes events and returns actions, and never blocks.
+
+Invariants:
+- Nothing is started until every committed entry has been delivered, so a divergent replay starts nothing.
+- A step starts only when the cluster knows which signals the function has read.
+- The outcome of a step is written before any further entry is delivered.
+- No entry is delivered while a request is in flight, or while a synchronous step runs.
+- The attempt suspends only while no step is running. The exception is a step that has changed a variable of the body,
+  because only a replay restores the variable.
+- A running step holds back no other work, unless it was cancelled. The calls that follow it then wait for it, as do
+  all calls of a cancelled workflow.
+"""
+
+import enum
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from quorate.consensus.protocol.commands import Refused
+from quorate.node.handlers.context import Context
+from quorate.node.handlers.signals import LEASE_POLL_S
+from quorate.node.workflows.actions import (
+    Action,
+    Answered,
+    ChildrenStaged,
+    EndAttempt,
+    Event,
+    ExternalStaged,
+    Proceed,
+    StepEnded,
+    StepRejected,
+    StepTimedOut,
+    Wait,
+)
+from quorate.node.workflows.children import ChildSubmitter
+from quorate.node.workflows.external import ExternalCaller
+from quorate.node.workflows.journal import JournalClient
+from quorate.node.workflows.loop import WorkflowLoop
+from quorate.node.workflows.steps import StepScheduler
+from quorate.scheduling.model.hlc import to_datetime
+from quorate.scheduling.model.journal import (
+    MAX_REPORTED_SIGNALS,
+    CallCancelled,
+    Ended,
+    FinalWrite,
+    Hold,
+    JournalPage,
+    Observed,
+    Patched,
+    Record,
+    Replied,
+    SignalSkipped,
+    Suspend,
+    Tick,
+    WorkflowStatus,
+    encode_subset,
+)
+from quorate.scheduling.model.task import Failed, Returned, TaskId
+from quorate.scheduling.workflows.replay import Replay
+
+REPORT_MS = 2_000
+"""How long the records of running async steps wait for a write that carries them. Operators see them afterwards."""
+DECIDED_KINDS = ("argument", "result", "signal", "encoding")
+"""The kinds of `Observed` records whose value a replay of the same code could decide differently."""
+IGNORED_PER_WRITE = 32
+"""The peer adds the whole record of each failed child to the command."""
+HANDOVER_AFTER_MS = 30_000
+"""An older attempt hands over to a new one when no step is running, so that its slot and its worker can be freed."""
+HANDOVER = "continuing in a new attempt"
+
+
+class Blocker(enum.Enum):
+    """Why an attempt starts no call."""
+
+    JOURNAL_FULL = enum.auto()
+    HANDOVER = enum.auto()
+    """The next attempt should make the calls."""
+    CANCELLED_STEPS = enum.auto()
+    """The workflow is cancelled, and its cleanup must not overlap with the steps that it may undo."""
+
+
+@dataclass
+class BodyReport:
+    """What the function tells operators about itself. It outlives an attempt."""
+
+    progress: tuple[float, float | None, str] | None = None
+    interventions: list[str] = field(default_factory=list)
+    """Descriptions of the failed compensations that wait for an operator."""
+    undeclared_signals: dict[str, None] = field(default_factory=dict)
+    """The names of the undeclared signals that the function has used, in order."""
+    loop: WorkflowLoop | None = None
+    """The event loop of an async function, which knows the waits that the journal does not have."""
+
+
+class Driver:
+    """Orders the work of the journal client, the steps, the children and the external calls in one attempt."""
+
+    def __init__(self, replay: Replay, context: Context, report: BodyReport) -> None:
+        self.journal = JournalClient(replay, context, lambda: self.status, self._find_step_timeout_ms)
+        self.steps = StepScheduler(replay, context, self.journal)
+        self.children = ChildSubmitter(replay, self.journal)
+        self.external = ExternalCaller(replay, self.journal)
+        self.forces_replay = False
+        """Whether to end the attempt without caching as soon as a step has been recorded."""
+        self.wanted_signal = ""
+        """The signal for whose backlog the function waits in the middle of its code, if any."""
+        self.final_write: FinalWrite | None = None
+        """What the function has left to be written together with its result."""
+        self.missing_child: Ended | None = None
+        """The rejected child because of which the function must fail, although it has returned or restarted."""
+        self.has_dropped_children = False
+        """Whether a cancellation has removed children that the function had requested before it ended."""
+        self._replay = replay
+        self._calls = replay.calls
+        self._write_buffer = replay.write_buffer
+        self._context = context
+        self._report = report
+        self._has_rejected_step = False
+        self._final_records: Sequence[Record] | None = None
+        """None until the function has ended. Then it has the `Raised` record, unless it has returned or restarted."""
+        self._has_result = False
+        self._has_sent_final_records = False
+        self._reported_ignored: set[TaskId] = set()
+
+    @property
+    def status(self) -> WorkflowStatus:
+        replay = self._replay
+        return WorkflowStatus(
+            replay.cursor,
+            dict(replay.messages.read_counts),
+            self._report.progress,
+            self.steps.is_suspect,
+            awaited=self._list_awaited(),
+            undeclared_signals=tuple(self._report.undeclared_signals)[-MAX_REPORTED_SIGNALS:],
+        )
+
+    def _find_step_timeout_ms(self) -> int:
+        return self.steps.find_longest_timeout_ms()  # The journal client is created before the step scheduler.
+
+    def _list_awaited(self) -> tuple[str, ...]:
+        return tuple(sorted(self._replay.messages.list_awaited())[:MAX_REPORTED_SIGNALS])
+
+    # --- Events ---
+
+    def handle(self, event: Event) -> None:
+        match event:
+            case JournalPage():
+                self.journal.on_page(event)
+            case Answered(response):
+                self.journal.on_response(response)
+            case ChildrenStaged():
+                self.children.on_staged(event)
+            case ExternalStaged():
+                self.external.on_staged(event)
+            case StepEnded(call, outcome):
+                self.steps.on_ended(call, outcome)
+            case StepTimedOut(call, stack):
+                self.steps.on_timed_out(call, stack)
+            case StepRejected(call, error):
+                self._has_rejected_step = True
+                self.steps.on_ended(call, Failed(error, retry_override="fail"))
+
+    def on_function_ended(self, records: Sequence[Record], *, has_result: bool) -> None:
+        """Begin to write what the function has left behind. After a failure, only its detached tasks are submitted."""
+        self._final_records = records
+        self._has_result = has_result
+        self.steps.abandon()
+        if records:
+            self._calls.drop_attached_children()
+
+    # --- Actions ---
+
+    def next_action(self) -> Action:
+        if self.wanted_signal:
+            return self.journal.synchronize() or self.journal.load_backlog(self.wanted_signal) or Proceed()
+        return self.complete_work() or self._decide()
+
+    def complete_work(self) -> Action | None:
+        """Complete what has been started. Return None once the function may see the journal again."""
+        return self.journal.synchronize() or self.steps.await_synchronous() or self.steps.record()
+
+    def _decide(self) -> Action:
+        """Choose the next action, at a time when no request is in flight and no synchronous step is running."""
+        if reason := self._context.find_stop_reason():
+            return EndAttempt(Returned(reason))
+        if self._context.awaits_lease:
+            return Wait(LEASE_POLL_S)
+        if self._final_records is not None:
+            return self._finish(self._final_records)
+        if self._report.loop is not None and (interference := self._report.loop.waits.interference):
+            return self._suspend(None, interference, "deadlocked")
+        is_replay_forced = self.forces_replay and self.steps.has_recorded and not self.steps.running
+        # A rejected step has changed a variable. A body that catches its error must not see that, so it is replayed.
+        if self._has_rejected_step or is_replay_forced:
+            return EndAttempt(Suspend(self.status, 0, HANDOVER))
+        if self._replay.has_undelivered:
+            return Proceed()
+        return self.steps.stop_unwanted() or self._start_work()
+
+    def _start_work(self) -> Action:
+        """Do the most urgent thing for a function that has seen every entry."""
+        room = self._count_room()
+        blocker = self._find_blocker(room)
+        may_submit = blocker is None and not self.steps.must_wait(self._calls.queued_children)
+        if may_submit and (action := self.children.submit(room)):
+            return action
+        if self._must_write(blocker):
+            return self.journal.write()
+        due_ms = self._replay.timers.next_due_ms
+        if blocker is not Blocker.JOURNAL_FULL and due_ms is not None and due_ms <= self.journal.now_ms:
+            return self.journal.write([Tick()])  # Only an entry advances the workflow's clock.
+        if blocker is None and (action := self._start_call()):
+            return action
+        return self._await_async_steps(blocker) if self.steps.running else self._end_idle_attempt(blocker)
+
+    # --- What may start ---
+
+    def _count_room(self) -> int:
+        """Return how many calls the journal accepts beyond those in the write buffer."""
+        return self.journal.page.room - self._write_buffer.count_calls()
+
+    def _find_blocker(self, room: int) -> Blocker | None:
+        """Return why no call may start now, or None if they may."""
+        # A child or an external call needs room for its record, whereas `room` already allows for that of a step.
+        needed_room = 1 if self._calls.has_queued_requests else 0
+        if room < needed_room or (self._calls.queued_steps and not self.journal.page.room):
+            return Blocker.JOURNAL_FULL
+        if self.journal.page.is_draining:
+            return Blocker.HANDOVER  # The end of the drain's grace period would interrupt a new step.
+        if self.steps.running:
+            is_cancelling = self._replay.cancellation.has_fired and self.steps.has_cancelled
+            return Blocker.CANCELLED_STEPS if is_cancelling else None
+        # An attempt must write before it hands over, or a workflow with a long replay would never get further.
+        is_old = self.journal.writes > 0 and self._context.elapsed_ms > HANDOVER_AFTER_MS
+        return Blocker.HANDOVER if is_old or self.steps.has_withdrawn else None
+
+    def _start_call(self) -> Action | None:
+        """Start the oldest external call if it need not wait, and otherwise the queued steps."""
+        external = self._calls.queued_external
+        if external and not self.steps.must_wait([external[0]]) and (action := self.external.start()):
+            return action
+        return self.steps.start() if self._calls.queued_steps else None
+
+    # --- What must be written ---
+
+    def _must_write(self, blocker: Blocker | None) -> bool:
+        """Return whether something cannot wait for the next write that the attempt needs anyway."""
+        is_full = blocker is Blocker.JOURNAL_FULL
+        has_steps = bool(self._calls.queued_steps or self.steps.running)
+        will_start_step = blocker is None and bool(self._calls.queued_steps)
+        # Without steps, the published values wait for the next write or the suspension, which follows at once.
+        if self._replay.publications.pending and (self.steps.running or will_start_step):
+            return True
+        if will_start_step and not self.journal.has_reported_reads:
+            return True  # If the workflow ended during the step, its signal would count as unread.
+        if has_steps and not is_full and self._list_awaited() != self.journal.page.awaited:
+            return True  # The cluster would list the wrong awaited signals for as long as a step runs.
+        if (has_steps or is_full) and self._write_buffer.has_replies:
+            return True  # Only an idle workflow can write its replies together with its next wait.
+        return any(map(self._is_urgent, self._write_buffer.records))
+
+    def _is_urgent(self, record: Record) -> bool:
+        """Return whether a record has an effect. The others, such as a stopped timer, wait for the next write."""
+        if isinstance(record, SignalSkipped) or (isinstance(record, Observed) and record.kind in DECIDED_KINDS):
+            return bool(self._calls.queued_steps)  # A step must not act on a value that a crash could still change.
+        if isinstance(record, CallCancelled):
+            return self._calls.by_id[record.call].record.kind != "timer"
+        return isinstance(record, Ended | Patched)
+
+    # --- After the function has ended ---
+
+    def _finish(self, final_records: Sequence[Record]) -> Action:
+        """Submit the remaining children and write the remaining records. Return `Proceed` when that is done."""
+        self._replay.finish("")
+        # Children that wait for capacity would otherwise hide a cancellation, and the total timeout, indefinitely.
+        if self._calls.queued_children and self.children.is_waiting and self._replay.has_cancellation_from(0):
+            self.has_dropped_children |= self._calls.drop_attached_children()
+        if self.has_dropped_children and self._has_result:
+            return Proceed()  # The workflow cannot succeed without them, so the caller accepts the cancellation.
+        if self._calls.queued_children:
+            return self._start_work()
+        if self._has_sent_final_records:
+            return Proceed()
+        if not final_records:
+            self.missing_child = self._calls.find_missing_child()
+            if self.missing_child is not None:
+                return Proceed()  # The caller fails the workflow.
+        return self._write_final_records(final_records)
+
+    def _write_final_records(self, final_records: Sequence[Record]) -> Action:
+        buffered = self._write_buffer.records
+        needed_room = sum([not isinstance(record, Observed) for record in buffered])
+        if self.journal.page.room < needed_room:
+            self._write_buffer.drop_call_records()  # Only steps and timers that were never waited for are lost.
+        if not final_records:
+            if action := self._report_ignored():
+                return action
+            if not self._has_unreported_changes():
+                return Proceed()
+        self._has_sent_final_records = self.journal.can_write_all
+        # If the result can carry all remaining records, the workflow ends with one commit less.
+        carried = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
+        can_carry_all = len(carried) == len(buffered) and not any(map(self._is_urgent, carried))
+        if self._has_result and self._has_sent_final_records and can_carry_all:
+            self.final_write = FinalWrite(self.journal.report(len(buffered)), tuple(carried))
+            return Proceed()
+        return self.journal.write(final_records)
+
+    def _has_unreported_changes(self) -> bool:
+        """Return whether a function that has returned or restarted has left anything that the cluster needs."""
+        # Only a replay needs the types of values, and none follows unless the function has failed.
+        if any(not isinstance(record, Observed) or record.kind != "types" for record in self._write_buffer.records):
+            return True
+        status = self.status
+        reported = self.journal.reported
+        has_new_status = status.signals_read != reported.signals_read or status.progress != reported.progress
+        return has_new_status or bool(self._replay.publications.pending)
+
+    def _report_ignored(self) -> Action | None:
+        """Report the next children that the function has ignored before it returned or restarted, if any.
+
+        No workflow will act on the error of such a child, so its failure must be shown to operators.
+        """
+        ignored = [child for child in self._calls.list_ignored_children() if child not in self._reported_ignored]
+        batch = ignored[:IGNORED_PER_WRITE]
+        if not batch:
+            return None
+
+        def on_answer(rejection: Refused | None) -> None:
+            if rejection is None:
+                self._reported_ignored.update(batch)
+            else:
+                self.journal.give_up(rejection)
+
+        return self.journal.write_ignored(batch, on_answer)
+
+    # --- Why the attempt waits ---
+
+    def _await_async_steps(self, blocker: Blocker | None) -> Action:
+        """Wait for a running step, but no longer than until a timer, a delayed call or a report is due."""
+        delays_ms = []
+        if blocker is not Blocker.JOURNAL_FULL:
+            queued = itertools.chain(self._calls.queued_children, self._calls.queued_external)
+            wake_at_ms = self._find_wake_time(may_start=blocker is None and not self.steps.must_wait(queued))
+            if wake_at_ms is not None:
+                delays_ms.append(max(1, wake_at_ms - self.journal.now_ms))
+        if self._write_buffer.records:
+            report_in_ms = self.journal.written_at_ms + REPORT_MS - self._context.elapsed_ms
+            if report_in_ms <= 0:
+                return self.journal.write()
+            delays_ms.append(report_in_ms)
+        return self.steps.wait(*delays_ms)
+
+    def _end_idle_attempt(self, blocker: Blocker | None) -> Action:
+        """Record the waits of a function that has no running step, and suspend the workflow with the reason."""
+        if blocker is Blocker.JOURNAL_FULL:
+            return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
+        waits = self._replay.messages.list_unrecorded_waits()[: self._count_room()]
+        if waits or self._write_buffer.records:
+            return self.journal.write(waits)
+        has_queued_requests = self._calls.has_queued_requests
+        if blocker is Blocker.HANDOVER and (self._calls.queued_steps or has_queued_requests):
+            return self._suspend(0, HANDOVER)
+        # A held workflow does not wake by itself, so it would never submit the calls that wait for capacity.
+        if self._report.interventions and not has_queued_requests:
+            return self._suspend(None, self._report.interventions[0], "needs_intervention")
+        reason = self._describe_wait()
+        is_idle = not reason and not has_queued_requests
+        if self._report.loop is not None and (deadlock := self._report.loop.describe_deadlock(is_idle=is_idle)):
+            return self._suspend(None, deadlock, "deadlocked")
+        return self._suspend(self._find_wake_time(may_start=True), reason or "its cancellation")
+
+    def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> EndAttempt:
+        """End the attempt until the next entry, or until a Unix time. A `hold` waits for an operator instead."""
+        may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
+        awaited = b""
+        if wake_at_ms is None and not hold:
+            # The cluster finds throttle deadlocks with this. A function that a signal can wake depends on no child.
+            children = set() if self._replay.messages.list_awaited() else self._calls.find_awaited_children()
+            awaited = encode_subset(children, self._replay.recorded.unfinished_children)
+        outcome = Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold, awaited_children=awaited)
+        return EndAttempt(outcome, may_cache)
+
+    def _find_wake_time(self, *, may_start: bool) -> int | None:
+        """Return the Unix time of the next timer or, if calls `may_start`, of the next try of a delayed call."""
+        times = [self._replay.timers.next_due_ms]
+        if may_start:
+            times += [self.children.delayed_until_ms, self.external.delayed_until_ms]
+        return min([each for each in times if each is not None], default=None)
+
+    def _describe_wait(self) -> str:
+        """List the events that can continue the function for an operator, or return "" if there is none."""
+        timers = self._replay.timers
+        alternatives = self._replay.messages.describe_waits()
+        if children := self._calls.list_unfinished_children():
+            tasks = [f"task {call.record.name} ({call.id})" for call in children[:2]]
+            if len(children) > 2:
+                tasks.append(f"{len(children) - 2} more tasks")
+            alternatives.append(", ".join(tasks))  # The body may need all of them.
+        alternatives += [f"a retry of step {call.record.name}" for call in timers.list_retried_steps()[:2]]
+        for queue in (self.children, self.external):
+            if queue.delayed_until_ms is not None:
+                alternatives.append(f"capacity ({queue.delay_reason})")
+        if (due_ms := timers.next_due_ms) is not None:
+            alternatives.append(f"a timer at {to_datetime(due_ms):%Y-%m-%d %H:%M:%S} UTC")
+        return " or ".join(alternatives)

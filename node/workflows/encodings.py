@@ -1,0 +1,112 @@
+"""Compare arguments by value if the application encodes them, because equal values may then have different encodings.
+
+An encoder may encrypt, salt or add a timestamp. The journal therefore has the encoding that each such argument had in
+the first run. A replay decodes it and, if the value is the same, identifies the call by that encoding.
+
+Invariants:
+- The journal has only what the encoder has produced, and no digest of the value, from which a secret could be guessed.
+- Each record stands for one argument of one call, and a value takes the oldest record that has it.
+- A task or step receives the current encoding, because a recorded one may have expired.
+"""
+
+import copy
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from quorate.conversion.codec import Codec, is_same_value
+from quorate.conversion.converter import Argument, Converter
+from quorate.conversion.plain import ConversionError, convert_named, decode_exact, encode_json
+from quorate.conversion.restoration import restoring
+from quorate.node.handlers.values import ValueStore
+from quorate.node.invocation.arguments import restore_value
+from quorate.scheduling.model.journal import TEXT_MAX, Observed
+from quorate.scheduling.workflows.divergence import DivergenceError
+from quorate.scheduling.workflows.observations import Observations
+
+_UNDECODABLE = object()
+
+
+@dataclass
+class _Records:
+    """The records of one parameter."""
+
+    count: int = 0
+    unclaimed: dict[int, "_Encoding"] = field(default_factory=dict)
+    """The records that no call of this replay has used yet, by number."""
+
+
+class _Encoding:
+    """The JSON form of an argument, which is decoded only if it has to be compared with another one."""
+
+    def __init__(self, data: Any) -> None:
+        self.data = data
+        self.text = encode_json(data)
+        self._decoded: dict[Codec, Any] = {}
+
+    def decode(self, codec: Codec) -> Any:
+        if codec not in self._decoded:
+            try:
+                self._decoded[codec], _ = restore_value(codec, decode_exact(self.text), "the argument")
+            except DivergenceError:
+                self._decoded[codec] = _UNDECODABLE
+        return self._decoded[codec]
+
+    def has_value_of(self, current: "_Encoding", codec: Codec) -> bool:
+        """Return whether this recorded encoding stands for the same value as the current one."""
+        if self.text == current.text:
+            return True
+        recorded = self.decode(codec)
+        if recorded is _UNDECODABLE or not is_same_value(recorded, current.decode(codec)):
+            return False
+        # If encoding the recorded value gives the recorded text again, the encoder is deterministic. The two texts then
+        # differ because of something that `==` ignores, so the values are not the same.
+        try:
+            with restoring():
+                return encode_json(convert_named("", codec.encode, recorded, True)) != self.text
+        except ConversionError:
+            return False
+
+
+class RecordedEncodings:
+    """The encodings in one journal. `attach` adds JSON data to a record."""
+
+    def __init__(
+        self, observations: Observations, store: ValueStore, attach: Callable[[Observed, Any], Observed]
+    ) -> None:
+        self._observations = observations
+        self._store = store
+        self._attach = attach
+        self._records: dict[str, _Records] = {}
+
+    def stabilize(self, converter: Converter, arguments: Any) -> Any:
+        """Return the JSON arguments of a call as the first run encoded them. Record those of a new call."""
+        stable = copy.deepcopy(arguments)
+        for argument in converter.locate_custom_arguments(stable):
+            argument.container[argument.key] = self._claim(f"{converter.name} {argument.name}", argument)
+        return stable
+
+    def _claim(self, parameter: str, argument: Argument) -> Any:
+        """Use up the oldest record with the value of an argument, or add one. Return the recorded encoding."""
+        if parameter not in self._records:
+            self._records[parameter] = self._load(parameter)
+        records = self._records[parameter]
+        current = _Encoding(argument.value)
+        for number, recorded in records.unclaimed.items():
+            if recorded.has_value_of(current, argument.codec):
+                return records.unclaimed.pop(number).data
+        self._observations.record(self._attach(_identify(parameter, records.count), argument.value))
+        records.count += 1
+        return argument.value
+
+    def _load(self, parameter: str) -> _Records:
+        """Read the records of a parameter, which are numbered from 0 without gaps."""
+        records = _Records()
+        while found := self._observations.find("encoding", _identify(parameter, records.count).name):
+            records.unclaimed[records.count] = _Encoding(self._store.load(found[0].value or b"null", decode_exact))
+            records.count += 1
+        return records
+
+
+def _identify(parameter: str, number: int) -> Observed:
+    return Observed("encoding", f"{number} {parameter}"[:TEXT_MAX])

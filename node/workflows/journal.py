@@ -1,0 +1,280 @@
+"""The part of the driver that reads and writes the journal.
+
+Invariants:
+- One request is in flight at a time. Entries that the peer pushes meanwhile are loaded when it has been answered.
+- A write is repeated with the same number until its outcome is known.
+- A reply is written no earlier than the values that the function has published before it.
+"""
+
+import itertools
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.commands import Refused, StageTasks
+from quorate.consensus.protocol.commands.workflows import AppendJournal, OutgoingSignal
+from quorate.consensus.protocol.handler_rpc import ReadJournal, RpcResponse
+from quorate.node.handlers.context import Context
+from quorate.node.handlers.rpc import OperationTimeoutError, to_error
+from quorate.node.invocation.arguments import stall
+from quorate.node.workflows.actions import Action, EndAttempt, Send, Wait
+from quorate.scheduling.model.effects import Effect
+from quorate.scheduling.model.journal import Hold, JournalPage, Record, Suspend, WorkflowStatus
+from quorate.scheduling.model.task import NewTask, Returned, TaskError, TaskId
+from quorate.scheduling.workflows.replay import Replay
+
+BATCH_RECORDS = 256
+BATCH_BYTES = 1024 * 1024
+"""A write is full when its tasks, or its other records, exceed this size."""
+RESEND_MS = 50
+CAPACITY_DELAY_MS = 1_000
+DELAYING_REJECTIONS = ("delayed", "stale_config")
+"""The rejections that never reach the function. After the second, the tasks must be built again."""
+
+OnAnswer = Callable[[Refused | None], None]
+"""Receives the rejection of a write, or None if it was committed."""
+
+
+@dataclass(eq=False)
+class Request:
+    """A read or write of the journal, from its creation until its outcome is known."""
+
+    message: ReadJournal | AppendJournal
+    on_answer: OnAnswer | None = None
+    buffered_count: int = 0
+    """How many records of the write buffer the write contains."""
+    created_ms: int = 0
+    """This worker's estimate of the cluster's time when the write was created."""
+    send_at_ms: int | None = 0
+    """The time in the attempt at which to send the message, or None while its response is outstanding."""
+    is_resend: bool = False
+    may_be_applied: bool = False
+    """Whether an earlier copy had an unknown outcome."""
+
+
+class JournalClient:
+    """Sends the requests of one attempt, and loads the entries of the responses into the replay."""
+
+    def __init__(
+        self,
+        replay: Replay,
+        context: Context,
+        find_status: Callable[[], WorkflowStatus],
+        find_step_timeout_ms: Callable[[], int],
+    ) -> None:
+        self.page = context.assignment.journal or JournalPage((), 0, 0)
+        """The latest state of the journal that the peer has reported."""
+        self.request: Request | None = None
+        self.must_flush = False
+        """Whether the write buffer must be written before the function sees another entry."""
+        self.writes = 0
+        """The number of the latest write, by which the cluster recognizes a copy that is sent again."""
+        self.reported = WorkflowStatus(0)
+        """The status in the latest committed write."""
+        self.written_at_ms = 0
+        """The time in the attempt at which that write was acknowledged."""
+        self.timeout_ms = context.assignment.timeout_ms
+        """How long the attempt may run after its latest write, or 0 if there is no limit."""
+        self._replay = replay
+        self._write_buffer = replay.write_buffer
+        self._context = context
+        self._find_status = find_status
+        self._find_step_timeout_ms = find_step_timeout_ms
+        self._pages = deque([self.page])
+        """The pages that have arrived and have not been loaded."""
+        self._failure: EndAttempt | None = None
+        """Set when the attempt can no longer use the journal."""
+        self._lag_ms = 0
+        """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
+        replay.publications.on_committed(context.assignment.published_moments or {})
+
+    @property
+    def now_ms(self) -> int:
+        """The timestamp that a write would receive now."""
+        return self._context.cluster_time_ms() - self._lag_ms
+
+    @property
+    def can_write_all(self) -> bool:
+        """Whether one write can take all buffered records."""
+        records = self._write_buffer.records
+        return _count_batch(records) == len(records)
+
+    @property
+    def has_reported_reads(self) -> bool:
+        """Whether the cluster knows of every signal that the function has read."""
+        read = self._replay.messages.read_counts
+        return read.total() == self.page.signals_read or read == self.reported.signals_read
+
+    def report(self, written: int = 0) -> WorkflowStatus:
+        """Return the status for a command that has the first `written` records of the write buffer.
+
+        It has the published values, unless they may depend on a decision that a crash could still change.
+        """
+        status = self._find_status()
+        pending = self._replay.publications.pending
+        if pending and not self._write_buffer.has_decisions_after(written):
+            return replace(status, published=dict(pending))
+        return status
+
+    # --- Actions ---
+
+    def synchronize(self) -> Action | None:
+        """Complete the request in flight, and load the whole journal. Return None once both are done."""
+        if self._failure is not None:
+            return self._failure
+        if self.request is not None:
+            return self._follow(self.request)
+        entries = self._replay.entries
+        while self._pages:
+            page = self._pages.popleft()
+            if page.problem:
+                self._failure = EndAttempt(stall("diverged", page.problem))
+                return self._failure
+            if page.start <= len(entries):  # A page that would leave a gap is dropped, and read again below.
+                self._replay.load(page.entries[len(entries) - page.start :])
+        if len(entries) < self.page.length:
+            self.request = Request(ReadJournal(self._context.task, len(entries)))
+            return self._follow(self.request)
+        # If the claim did not know that the handler is a workflow, only the first write appends `Started`.
+        return self.write() if self._replay.started is None else None
+
+    def needs_backlog(self, name: str) -> bool:
+        """Return whether the next signal of a name is not in the journal yet."""
+        return name in self.page.backlog and not self._replay.messages.has_backlog(name)
+
+    def load_backlog(self, name: str) -> Action | None:
+        """Ask for the next signals of a name. Return None once they are in the journal."""
+        if not self.needs_backlog(name):
+            return None
+        self.writes += 1
+        attempt = self._context.assignment
+        status = WorkflowStatus(len(self._replay.entries))
+        message = AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name)
+        self.request = Request(replace(message, step_timeout_ms=self.timeout_ms))
+        return self._follow(self.request)
+
+    def write(self, records: Sequence[Record] = ()) -> Action:
+        """Write the oldest buffered records. `records` follow them only if that empties the buffer."""
+        if records and not self.can_write_all:
+            records = ()  # They must not overtake the buffer. The caller passes them again.
+        return self._follow(self.prepare(records))
+
+    def write_ignored(self, children: Sequence[TaskId], on_answer: OnAnswer) -> Action:
+        """Write the write buffer, and report children whose outcome the function will never read."""
+        request = self.prepare((), on_answer=on_answer)
+        assert isinstance(request.message, AppendJournal)
+        request.message = replace(request.message, ignored=tuple(children))
+        return self._follow(request)
+
+    def prepare(
+        self,
+        records: Sequence[Record],
+        tasks: Sequence[NewTask] = (),
+        effects: Sequence[Effect] = (),
+        on_answer: OnAnswer | None = None,
+        signal: OutgoingSignal | None = None,
+    ) -> Request:
+        """Create the next request, a write. Without `on_answer`, a rejection suspends the workflow."""
+        if self._replay.publications.pending and not self.can_write_all:
+            # The published values wait for the decisions, and the replies wait for the published values.
+            self._write_buffer.move_replies_last()
+        self.writes += 1
+        attempt = self._context.assignment
+        buffered = self._write_buffer.records
+        batch = list(itertools.islice(buffered, _count_batch(buffered)))
+        stage = StageTasks(tuple(tasks)) if tasks else None
+        message = AppendJournal(
+            attempt.task,
+            attempt.fence,
+            self.writes,
+            self.report(len(batch)),
+            (*batch, *records),
+            stage,
+            tuple(effects),
+            signal=signal,
+            step_timeout_ms=self._find_step_timeout_ms(),
+        )
+        self.request = Request(message, on_answer, len(batch), self._context.cluster_time_ms())
+        return self.request
+
+    def _follow(self, request: Request) -> Action:
+        """Return what a request needs next: to be sent, or to wait for its response or its next try."""
+        # A request is sent once even if the attempt must stop, because it may carry the outcome of a step.
+        was_sent = request.is_resend or request.send_at_ms is None
+        if was_sent and (reason := self._context.find_stop_reason()):
+            return EndAttempt(Returned(reason))
+        if request.send_at_ms is None:
+            return Wait()
+        if request.is_resend and (left_ms := request.send_at_ms - self._context.elapsed_ms) > 0:
+            return Wait(left_ms / 1000)
+        request.send_at_ms = None
+        return Send(request.message)
+
+    # --- Events ---
+
+    def on_page(self, page: JournalPage) -> None:
+        self._pages.append(page)
+        if page.length >= self.page.length:  # A pushed page can overtake an older response.
+            self.page = page
+
+    def on_response(self, response: RpcResponse) -> None:
+        request = self.request
+        assert request is not None
+        if isinstance(response, JournalPage):
+            self.request = None
+            self.on_page(response)
+            self._on_committed(request, response)
+            return
+        error = to_error(response)
+        if isinstance(error, OperationTimeoutError):
+            request.may_be_applied |= error.reason == "unknown"
+            request.send_at_ms = self._context.elapsed_ms + RESEND_MS
+            request.is_resend = True
+            return
+        self.request = None
+        if request.may_be_applied or error.reason == "stale_fence" or isinstance(request.message, ReadJournal):
+            # If an earlier copy may have been applied, only a new attempt can tell what the journal has.
+            self._failure = EndAttempt(Returned(error.reason))
+        else:
+            on_answer = request.on_answer or self.give_up
+            on_answer(Refused(error.reason, str(error)))
+
+    def give_up(self, rejection: Refused) -> None:
+        """Suspend the workflow after a rejection that no smaller write would avoid."""
+        hold: Hold = "journal_full" if rejection.reason == "journal_full" else ""
+        wake_at_ms = self.now_ms + CAPACITY_DELAY_MS
+        self._failure = EndAttempt(Suspend(self.report(), wake_at_ms, rejection.detail[:1_000], hold))
+
+    def _on_committed(self, request: Request, page: JournalPage) -> None:
+        message = request.message
+        if not isinstance(message, AppendJournal) or message.wanted_signal:
+            return  # The request has only fetched entries.
+        self._write_buffer.on_written(request.buffered_count)
+        self.must_flush &= bool(self._write_buffer.records)
+        self._replay.publications.on_committed({name: each.moment for name, each in message.status.published.items()})
+        self.reported = message.status
+        self.written_at_ms = self._context.elapsed_ms
+        if self.timeout_ms:
+            self.timeout_ms = max(self._context.assignment.timeout_ms, message.step_timeout_ms)
+        if message.records and page.entries:
+            # If this worker's clock were ahead, it would keep writing ticks that are too early to fire a timer.
+            self._lag_ms = max(0, request.created_ms - page.entries[-1].at_ms)
+        if request.on_answer is not None:
+            request.on_answer(None)
+
+
+def to_staging_error(rejection: Refused) -> TaskError:
+    return TaskError("StagedRefused", f"the cluster rejected the call: {rejection.detail}", rejection.reason)
+
+
+def _count_batch(records: Sequence[Record]) -> int:
+    """Return how many of the records fit into one write. The first one always does."""
+    size_bytes = 0
+    for count, record in enumerate(records):
+        size_bytes += len(msgspec.msgpack.encode(record))
+        if count == BATCH_RECORDS or (count and size_bytes > BATCH_BYTES):
+            return count
+    return len(records)

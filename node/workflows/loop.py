@@ -1,0 +1,318 @@
+"""The event loop of an async workflow body, and the guard against I/O in any body.
+
+Invariant: the order of callbacks depends only on the journal. The loop has no I/O, its time is the workflow's clock,
+and its futures hash by creation order, so that sets of them iterate alike in every replay.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import dis
+import functools
+import itertools
+import logging
+import math
+import sys
+import threading
+import traceback
+import warnings
+import weakref
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable
+from types import FrameType
+from typing import Any, NamedTuple, NoReturn, cast
+
+from quorate.node.handlers.context import current_or_none
+from quorate.node.workflows.branches import Branch, Branches
+from quorate.node.workflows.deadlocks import WaitWatch, track_primitives
+from quorate.node.workflows.source_lines import find_package, is_application
+from quorate.node.workflows.unwinding import Unwind, release_frames
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.replay import Replay
+from quorate.scheduling.workflows.rewind import SagaBlock
+
+CLOSE_ROUNDS = 100
+"""How often `close` cancels the branches that keep waiting, before it closes their coroutines."""
+_NETWORK_EVENTS = frozenset({"socket.getaddrinfo", "socket.connect", "http.client.send", "smtplib.send"})
+_IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client", "quorate.django.query"}
+_IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
+
+
+class OpenSaga(NamedTuple):
+    """A saga block that the code has not left yet."""
+
+    started: list[Any]
+    """The calls and the asyncio tasks that must end before the saga compensates."""
+    block: SagaBlock
+
+
+SAGAS = contextvars.ContextVar[tuple[OpenSaga, ...]]("quorate_sagas", default=())
+"""The sagas around the running code, outermost first. A branch inherits those of its creator."""
+
+log = logging.getLogger("quorate.worker")
+
+
+class _Future(asyncio.Future[Any]):
+    """A future that has the same hash in every replay, and tells its branch when a wait begins or is cancelled."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, branches: Branches, number: int) -> None:
+        self._branches = branches
+        self._number = number
+        super().__init__(loop=loop)
+
+    def __hash__(self) -> int:
+        return self._number
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        branch = self._branches.observe()
+        try:
+            return (yield from super().__await__())
+        except asyncio.CancelledError as error:
+            loop = cast("_Loop", self.get_loop())
+            if loop.is_closing:
+                raise Unwind from None  # A `TaskGroup` would replace a cancellation with the errors that it has so far.
+            loop.check_cancelled_wait(self)
+            if branch is not None:
+                branch.on_cancelled(error)
+            raise
+
+
+class _Loop:
+    """The methods of an event loop that asyncio's tasks, timeouts and synchronization primitives use."""
+
+    def __init__(
+        self, replay: Replay, start_timer: Callable[[int], Call], workflow: object, hold: Callable[[str], NoReturn]
+    ) -> None:
+        self.waits = WaitWatch(workflow)
+        self._hold = hold
+        self.workflow = workflow
+        """The body, for `quorate.as_completed`, which has no other way to find it from a list of coroutines."""
+        self.ready: deque[asyncio.Handle] = deque()
+        self._loop: Any = self
+        self.branches = Branches(self._loop, replay)
+        self._replay = replay
+        self._start_timer = start_timer
+        self._numbers = itertools.count()
+        self._timers: dict[int, Call] = {}
+        """The durable timer of each `TimerHandle`, by the `id` of the handle."""
+        self._endless_timers: set[int] = set()
+        """The waits such as `sleep(math.inf)`, which only a cancellation is meant to end."""
+        self._thread: int | None = None
+        self._generators: weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None] = weakref.WeakKeyDictionary()
+        """The async generators that have started, in that order."""
+        self.is_closing = False
+        self._thread_hooks: Any = ()
+        """The hooks for async generators that the current thread had before it ran this loop."""
+
+    def enter_thread(self) -> None:
+        """Become the running loop of the calling thread. Between events, the loop has no thread."""
+        self._thread = threading.get_ident()
+        self._thread_hooks = sys.get_asyncgen_hooks()
+        sys.set_asyncgen_hooks(self.track_generator, self.finalize_generator)
+        asyncio._set_running_loop(self._loop)
+
+    def leave_thread(self) -> None:
+        self._thread = None
+        asyncio._set_running_loop(None)
+        sys.set_asyncgen_hooks(*self._thread_hooks)
+
+    def time(self) -> float:
+        return self._replay.timers.now_ms / 1000
+
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
+        caller = current_or_none()
+        is_own_step = caller is not None and caller.origin is not None and caller.origin.workflow is self.workflow
+        is_outsider = not is_own_step and threading.get_ident() != self._thread
+        if is_outsider and args and asyncio.isfuture(args[0]):  # A future passes itself to its callbacks when it ends.
+            self.waits.on_interference(args[0])
+        handle = asyncio.Handle(callback, args, self._loop, context)
+        self.ready.append(handle)
+        if is_own_step:
+            reject_step()  # The callback is queued first, because its task could otherwise never end.
+        return handle
+
+    def call_later(self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        return self.call_at(self.time() + delay, callback, *args, context=context)
+
+    def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        handle = asyncio.TimerHandle(when, callback, args, self._loop, context)
+        if when == math.inf:
+            self._endless_timers.add(id(handle))
+            return handle
+        timer = self._start_timer(round(when * 1000))
+        self._timers[id(handle)] = timer
+        timer.on_fire(lambda: self.ready.append(handle))
+        return handle
+
+    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        """Stop the durable timer. `TimerHandle.cancel` calls this method."""
+        self._endless_timers.discard(id(handle))
+        if (timer := self._timers.pop(id(handle), None)) is not None and not self.is_closing:
+            self._replay.calls.cancel(timer)
+
+    def create_future(self) -> asyncio.Future[Any]:
+        future = _Future(self._loop, self.branches, next(self._numbers))
+        self.waits.on_future(future, sys._getframe(1))
+        return future
+
+    def check_cancelled_wait(self, future: asyncio.Future[Any]) -> None:
+        """Hold the workflow if a timeout has ended a wait for an object that the process shares.
+
+        Another workflow may have had the object, so a replay could get it in time and take another path.
+        """
+        is_timeout = self._replay.has_just_fired_timer and not self._replay.cancellation.has_fired
+        if is_timeout and (deadlock := self.waits.describe_if_shared(future)):
+            self._hold(deadlock)
+
+    def describe_deadlock(self, *, is_idle: bool) -> str:
+        """Describe a wait that no entry can end, or return "". An idle workflow has no call, timer or signal left."""
+        if shared := self.waits.describe_shared():
+            return shared
+        if not is_idle or self._endless_timers:
+            return ""
+        return self.waits.describe_idle(self.branches.unfinished)
+
+    def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
+        """Start a branch. Its creator keeps track of it, because it may be part of the creator's cleanup."""
+        creator = self.branches.observe()
+        branch = self._start_branch(coro, name, context)
+        if creator is not None:
+            creator.add(branch)
+        return branch
+
+    def _start_branch(self, coroutine: Any, name: str | None = None, context: Any = None) -> Branch:
+        number = next(self._numbers)  # The default name would count the tasks of the whole process.
+        branch = Branch(self.branches, number, coroutine, loop=self, name=name or f"Task-{number}", context=context)
+        self.branches.unfinished[branch] = None
+        branch.add_done_callback(self.branches.on_done, context=contextvars.Context())
+        for saga in SAGAS.get():
+            saga.started.append(branch)
+        return branch
+
+    def track_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        self._generators[generator] = None
+
+    def close_generators(self) -> bool:
+        """Start to close the open async generators, as `asyncio.run` does. Return whether there were any."""
+        started: list[Any] = list(self._generators)
+        self._generators.clear()
+        suspended = [each for each in started if each.ag_frame is not None and not each.ag_running]
+        for generator in suspended:
+            self.finalize_generator(generator)
+        return bool(suspended)
+
+    def finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        if not self.is_closing:
+            branch = self._start_branch(generator.aclose())
+            branch.is_stopped = True  # Closing a generator is a cleanup, which an ending must not cancel.
+
+    def get_task_factory(self) -> NoReturn:
+        # Only anyio calls this. It cancels tasks in the order of memory addresses, which differs between replays.
+        raise RuntimeError(
+            "a workflow cannot use the task groups of anyio; use `asyncio.TaskGroup`, "
+            "or call the library that uses them, such as Pydantic AI, in a step"
+        )
+
+    def get_debug(self) -> bool:
+        return False
+
+    def is_running(self) -> bool:
+        return True
+
+    def is_closed(self) -> bool:
+        return False
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if not self.is_closing and isinstance(error := context.get("exception"), Exception):
+            log.error("%s", context["message"], exc_info=error)
+
+    def close(self, run: Callable[[asyncio.Handle], None]) -> None:
+        """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
+        self.is_closing = True
+        unwound: dict[Branch, None] = {}
+        for _ in range(CLOSE_ROUNDS):
+            if not self.branches.unfinished and not self.ready:
+                break
+            unwound |= self.branches.unfinished
+            for task in list(self.branches.unfinished):
+                task.cancel()
+            for _ in range(len(self.ready)):
+                if not (handle := self.ready.popleft()).cancelled():
+                    run(handle)
+        for task in self.branches.unfinished:
+            with contextlib.suppress(BaseException):
+                task.get_coro().close()
+        for task in unwound:
+            try:
+                task.result()
+            except BaseException as error:  # noqa: BLE001 - nothing waits for the task any more
+                release_frames(error)
+
+
+def _reject(_loop: object, method: str, *_args: object, **_kwargs: object) -> NoReturn:
+    raise RuntimeError(f"a workflow cannot use threads or I/O (the event loop's `{method}`), {_IO_ADVICE}")
+
+
+_REJECTED = {name: functools.partialmethod(_reject, name) for name in vars(asyncio.AbstractEventLoop) if name[0] != "_"}
+
+
+class WorkflowLoop(_Loop, type("_Rejecting", (asyncio.AbstractEventLoop,), _REJECTED)):  # type: ignore[misc]
+    """An event loop whose other methods raise an error."""
+
+
+def reject_step() -> None:
+    """Raise an error if the caller is an inline step, which can reach its workflow through a closure."""
+    if (context := current_or_none()) is not None and context.origin is not None:
+        raise RuntimeError(
+            f"step {context.handler} cannot use the handles, sagas, context or asyncio objects of its workflow, "
+            "because a replay does not run the step again; pass it arguments, and act on its result in the body"
+        )
+
+
+def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
+    """Replace `set` in `asyncio.tasks`, so that `as_completed` starts the coroutines of a body in the given order."""
+    # The only other caller that passes items is `wait`. It needs a real set, and its items have stable hashes.
+    if items and isinstance(asyncio._get_running_loop(), WorkflowLoop) and sys._getframe(1).f_code.co_name != "wait":
+        return list(items)
+    return set(items)
+
+
+def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_EVENTS) -> None:
+    """Raise an error if a body causes an audit event for I/O. Log handlers and imports may still perform I/O."""
+    # The default outlives this module's globals, which Python clears at exit while the hook is still installed.
+    if event not in io_events or (context := current_or_none()) is None or context.workflow is None:
+        return
+    modules = {find_package(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
+    if context.workflow.is_in_body and modules.isdisjoint({"logging", "structlog", "importlib"}):
+        advice = "; to signal a workflow, use `quorate.current().signal`" if event == "quorate.client" else ""
+        raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}{advice}")
+
+
+def _is_discarding_call(frame: FrameType) -> bool:
+    """Return whether a statement is discarding the value of a call. Other code may drop spare coroutines."""
+    names = [each.opname for each in dis.get_instructions(frame.f_code) if each.offset <= frame.f_lasti]
+    is_call = len(names) > 1 and names[-2].startswith("CALL")
+    return is_call and names[-1] == "POP_TOP" and is_application(frame)
+
+
+def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
+    """Replace Python's `warn` about a coroutine that was never awaited, so that the running body learns of it too."""
+    if (context := current_or_none()) is not None and (body := context.workflow) is not None and body.is_in_body:
+        body.on_unawaited(coroutine, is_statement=_is_discarding_call(sys._getframe(1)))
+    if coroutine.cr_origin is None:  # The original would attribute the warning to this function.
+        message = f"coroutine '{coroutine.__qualname__}' was never awaited"
+        warnings.warn(message, RuntimeWarning, stacklevel=2, source=coroutine)
+    else:
+        warn(coroutine)
+
+
+@functools.cache
+def install_guards() -> None:
+    """Change the process so that natural code in a body is deterministic or fails. Other code is not affected."""
+    sys.addaudithook(_reject_io)
+    track_primitives()
+    # `asyncio.as_completed` puts its coroutines into a set, and would start them in the order of their addresses.
+    vars(asyncio.tasks)["set"] = _create_set
+    # Python only warns of a missing `await`, after which a workflow would skip a sleep or a part of its work.
+    if (warn := vars(warnings).get("_warn_unawaited_coroutine")) is not None:
+        vars(warnings)["_warn_unawaited_coroutine"] = functools.partial(_report_unawaited, warn)

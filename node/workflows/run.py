@@ -1,0 +1,276 @@
+"""Run the function of a workflow: replay its journal, continue it, and turn its end into an outcome.
+
+These functions are generators, which yield wherever the function can wait without a thread.
+"""
+
+import asyncio
+import contextvars
+import functools
+import inspect
+import traceback
+from collections.abc import Generator
+from typing import Any
+
+from msgspec.structs import replace
+
+from quorate.consensus.protocol import levels
+from quorate.conversion.plain import decode_exact
+from quorate.node.handlers.context import Context, set_current
+from quorate.node.handlers.values import NoRoomError
+from quorate.node.invocation.arguments import encode_result, prepare_arguments, stall
+from quorate.node.invocation.calls import log_failure
+from quorate.node.invocation.errors import flatten_group, pass_on_error, skip_own_frames, to_task_error
+from quorate.node.invocation.interruption import call_interruptibly
+from quorate.node.workflows.actions import Wait
+from quorate.node.workflows.body import Body, describe_runtime_error, find_restart
+from quorate.node.workflows.execution import Execution, Host, Main
+from quorate.node.workflows.loop import install_guards
+from quorate.node.workflows.unwinding import Unwind, release_frames
+from quorate.node.workflows.variables import adopt_locals
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Suspend
+from quorate.scheduling.model.outcomes import Cancelled
+from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
+from quorate.scheduling.workflows.calls import Trigger, describe_call
+
+
+def create_execution(handler: Handler, context: Context, host: Host, variables: contextvars.Context) -> Execution:
+    """Prepare a workflow's function for its first attempt in this worker. Middleware wraps each step, not the body."""
+    execution = Execution(context, host, variables, run_function)
+    context.workflow = Body(handler, execution)
+    return execution
+
+
+def run_function(execution: Execution) -> Main:
+    """Run the function until it ends or is unwound, and return the outcome of its last attempt in this worker."""
+    context = execution.context
+    body = context.workflow
+    assert isinstance(body, Body)
+    if context.phase == "failure" or not context.fence:
+        problem = f"the workflow {body.handler.name} cannot run as a failure handler or without a quorum"
+        return Failed(TaskError("BadArguments", problem), retry_override="fail")
+    install_guards()
+    set_current(context)
+    try:
+        outcome = yield from _run(body, context)
+    except Unwind:
+        assert execution.outcome is not None
+        outcome = execution.outcome
+    except GeneratorExit:
+        raise
+    # The worker must survive, also if the attempt is interrupted.
+    except BaseException as exception:  # noqa: BLE001
+        outcome = _describe_crash(context, exception)
+    body.has_ended = True
+    yield from execution.stop_steps()
+    return outcome
+
+
+def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcome:
+    """Return the outcome for an exception in the runtime. Those of the function itself end in `_conclude`."""
+    context.give_up_if_lost()
+    if reason := context.find_stop_reason():
+        return Returned(reason)
+    if isinstance(exception, NoRoomError):
+        return NO_ROOM
+    error = to_task_error(exception)
+    log_failure(context, error, exception)
+    if isinstance(exception, Exception):
+        return describe_runtime_error(exception)
+    return Failed(error, context.elapsed_ms, "fail")
+
+
+def _run(body: Body, context: Context) -> Main:
+    """Load the journal, convert the arguments, call the function and conclude."""
+    yield from body.execution.await_driver()  # This loads the journal.
+    if not 1 <= body.replay.runtime <= levels.NEWEST:
+        versions = f"version {body.replay.runtime}, but this release of Quorate knows those up to {levels.NEWEST}"
+        return stall("diverged", f"the journal has the runtime {versions}; use the release that wrote it")
+    body.replay.start()
+    problem = _read_arguments(body, context)
+    if isinstance(problem, TaskError):
+        _skip_rest(body, f"rejected its arguments: {problem.message}")
+        return (yield from _fail(body, context, problem))
+    if problem is not None:
+        return problem
+    value, exception = yield from _call(body, context)
+    return (yield from _conclude(body, context, value, exception))
+
+
+def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
+    """Set the context's arguments, or return why the workflow is held or fails."""
+    handler = body.handler
+    read = functools.partial(body.values.read_argument, handler.converter)
+    problem = prepare_arguments(handler, context, read, body.execution.values)
+    if problem is None:
+        with body.outside_body():
+            context.args = body.values.add_defaults(handler.converter, context.args)
+        return None
+    if isinstance(problem, Suspend):
+        return problem
+    if body.replay.observations.has_progress:  # Earlier code has accepted them, so a rollback would help.
+        return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
+    return problem
+
+
+def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, BaseException | None]]:
+    """Run the function to its end. Return its value or its exception."""
+    adopt_locals()
+    body.is_in_body = True
+    try:
+        value = call_interruptibly(context, body.handler.function, *body.handler.bind(context.args))
+        if inspect.iscoroutine(value):
+            body.create_loop()
+            return (yield from _run_loop(body, context, value)), None
+        body.check_awaited()
+    except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
+        traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.
+        if body.execution.outcome is not None:
+            release_frames(exception)
+        return None, exception
+    finally:
+        body.is_in_body = False
+        body.has_ended = True
+    return value, None
+
+
+def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, None, Any]:
+    """Run an async function, and then end the branches and generators that it has left. Return its value."""
+    execution = body.execution
+    loop = body.loop
+    assert loop is not None
+
+    def cancel() -> None:
+        body.has_seen_cancellation = body.has_seen_cancellation or main.cancel()
+
+    def deliver_event() -> Generator[Wait, None, None]:
+        """Deliver the next event. During each wait, the loop gives up its thread, and may continue on another."""
+        while (wait := body.advance()) is not None:
+            loop.leave_thread()
+            body.is_in_body = False
+            yield wait
+            body.is_in_body = True
+            loop.enter_thread()
+
+    def run_until(trigger: Trigger) -> Generator[Wait, None, None]:
+        """Run the ready callbacks one by one, and deliver an event only when there is none."""
+        while not trigger.has_fired:
+            execution.check_active()
+            if loop.branches.advance(is_idle=not loop.ready):
+                continue
+            if not loop.ready:
+                yield from deliver_event()
+            elif not (handle := loop.ready.popleft()).cancelled():
+                handle._context.run(adopt_locals)  # type: ignore[attr-defined]  # `get_context` needs Python 3.12.
+                call_interruptibly(context, handle._run, (), {})
+                body.on_callback_done()
+
+    loop.enter_thread()
+    try:
+        main = body.main = loop.create_task(coroutine)
+        body.replay.cancellation.on_fire(lambda: loop.call_soon(cancel))
+        yield from run_until(main.ended)
+        # The children of a function that has returned run on. After a failure or a cancellation, they are cancelled.
+        spares_children = _has_returned(main) and not body.has_seen_cancellation
+        calls = () if spares_children else body.replay.calls.by_id.values()
+        yield from run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
+        if loop.close_generators():
+            yield from run_until(loop.branches.end(loop.branches.unfinished, ()))
+        value = main.result()
+        body.check_awaited()
+        return value
+    finally:
+        body.has_ended = execution.outcome is None
+        coroutines = list(body.coroutines) if execution.outcome is not None else []
+        loop.close(lambda handle: call_interruptibly(context, handle._run, (), {}))
+        loop.leave_thread()
+        body.main = None
+        for unused in coroutines:  # Python would warn that the calls of an unwound function were never awaited.
+            unused.close()
+
+
+def _has_returned(main: asyncio.Task[Any]) -> bool:
+    """Return whether the function has returned or restarted."""
+    if main.cancelled():
+        return False
+    error = main.exception()
+    return error is None or find_restart(error) is not None
+
+
+def _skip_rest(body: Body, how: str) -> None:
+    """Hold the workflow if the function has ended, as `how` describes, before it has repeated all of its journal."""
+    body.execution.check_active()
+    with body.outside_body():
+        body.check_reads()
+        body.replay.finish(how)
+
+
+def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> Main:
+    """Turn the value or the exception with which the function has ended into an outcome."""
+    body.execution.check_active()
+    if exception is not None:
+        body.check_error(exception)
+        trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
+        BaseException.with_traceback(exception, trace)
+    error = None if exception is None else pass_on_error(exception)
+    _skip_rest(body, "returned" if error is None else f"raised {error.type}: {error.message}")
+    if body.has_seen_cancellation:  # The workflow ends as cancelled, even if its cleanup has returned or failed.
+        leaves = [] if exception is None else flatten_group(exception)
+        if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
+            log_failure(context, error, exception)
+        return (yield from _accept_cancellation(body))
+    if exception is not None and (restart := find_restart(exception)):
+        return (yield from _restart(body, context, restart.arguments))
+    if error is not None:
+        return (yield from _fail(body, context, error, exception))
+    return (yield from _succeed(body, context, value))
+
+
+def _restart(body: Body, context: Context, arguments: bytes) -> Main:
+    limit_bytes = context.settings.limits.args_bytes
+    args, size_bytes = context.open_values().dump(decode_exact(arguments), limit_bytes, is_arguments=True)
+    if size_bytes > limit_bytes:
+        problem = f"the arguments of the restart have {size_bytes:,} bytes; the limit is {limit_bytes:,}"
+        return (yield from _fail(body, context, TaskError("BadArguments", problem)))
+    yield from body.execution.end_function()
+    if missing := _describe_missing_child(body):
+        return (yield from _fail(body, context, missing))
+    return Restart(body.execution.driver.status, args)
+
+
+def _succeed(body: Body, context: Context, value: Any) -> Main:
+    """Return the result of the function, unless it cannot be stored or one of its children was not submitted."""
+    execution = body.execution
+    result = encode_result(value, body.handler, context)
+    if isinstance(result, TaskError):
+        return (yield from _fail(body, context, result))
+    yield from execution.end_function(has_result=True)
+    if execution.driver.has_dropped_children:
+        return (yield from _accept_cancellation(body))
+    if missing := _describe_missing_child(body):
+        return (yield from _fail(body, context, missing))
+    return Succeeded(result, ran_ms=context.elapsed_ms, final_write=execution.driver.final_write)
+
+
+def _accept_cancellation(body: Body) -> Main:
+    yield from body.execution.end_function([body.describe_failure(None)])
+    return AcceptCancel()
+
+
+def _describe_missing_child(body: Body) -> TaskError | None:
+    """Return the error of a workflow that would otherwise succeed although one of its tasks does not exist."""
+    ended = body.execution.driver.missing_child
+    if ended is None or ended.error is None:
+        return None
+    call = describe_call(body.replay.calls.by_id[ended.call].record)
+    return TaskError("StagedRefused", f"{call} was not created: {ended.error.text}", ended.error.code)
+
+
+def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
+    """Record how to retry the workflow, and return its failure."""
+    raised = replace(body.describe_failure(exception), error_type=error.type[:TEXT_MAX])
+    yield from body.execution.end_function([raised])
+    log_failure(context, error, exception)
+    # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
+    is_uncounted = exception is None or "Fail" in error.kinds
+    return Failed(error, context.elapsed_ms, "fail" if is_uncounted else "")

@@ -1,0 +1,314 @@
+"""The part of the driver that starts inline steps and records their outcomes.
+
+Invariants:
+- At most one synchronous step runs at a time.
+- While steps run, the attempt writes often enough that its own timeout ends none of them early.
+- A call that follows a cancelled step starts only when that step has stopped.
+- The timeout of a step is recorded before the step has stopped, so it counts even if the worker must be killed.
+"""
+
+import contextvars
+import inspect
+import itertools
+import math
+from collections import deque
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from quorate.consensus.protocol.commands import Refused
+from quorate.conversion.blobs import find_blobs
+from quorate.node.handlers.context import Context
+from quorate.node.invocation.errors import to_task_error
+from quorate.node.workflows.actions import Action, CancelSteps, EndAttempt, StartSteps, Wait
+from quorate.node.workflows.closures import Variable
+from quorate.node.workflows.journal import (
+    CAPACITY_DELAY_MS,
+    DELAYING_REJECTIONS,
+    JournalClient,
+    to_staging_error,
+)
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.journal import STEP_START_SLACK_MS, Ended, TimedOut
+from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError, all_arguments
+from quorate.scheduling.model.types import MAX_MS
+from quorate.scheduling.policy.retry import next_retry_ms
+from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.origins import follows
+from quorate.scheduling.workflows.replay import Replay
+
+MAX_RUNNING_STEPS = 1_000
+STEP_DELAY_MAX_MS = 300_000
+THREAD_WAIT_MS = 10_000
+"""A synchronous step that has waited this long for a thread is withdrawn, so that another peer can run it."""
+LONGEST_WAIT_MS = 86_400_000
+"""A longer wait is divided, because the timeout of a lock has a limit."""
+STOP_MS = 15_000
+"""The time that the attempt requests for a step that must stop. By then, the step has ended or is known to be stuck."""
+
+
+class StepPayload(NamedTuple):
+    """What each try of a step needs."""
+
+    handler: Handler
+    args: bytes
+    variables: contextvars.Context
+    closure: Sequence[Variable]
+    delayed_outcome: Succeeded | None = None
+    """The outcome of the previous try, if a quota has delayed its side effects. The next try only writes it."""
+
+
+def find_timeout_ms(call: Call, context: Context) -> int:
+    """Return the timeout of each try of a step, or 0 if it has none."""
+    timeout_s: float | None = call.payload.handler.timeout_s
+    return context.assignment.timeout_ms if timeout_s is None else math.ceil(timeout_s * 1000)
+
+
+def create_timeout_error(call: Call, context: Context, stack: str) -> TaskError:
+    message = f"step {call.record.name} timed out after {find_timeout_ms(call, context) / 1000:g} s"
+    error = to_task_error(TimeoutError(message))
+    return replace(error, traceback=stack + error.traceback)
+
+
+class StepScheduler:
+    def __init__(self, replay: Replay, context: Context, journal: JournalClient) -> None:
+        self.running: set[Call] = set()
+        self.has_recorded = False
+        """Whether this attempt has begun to write the outcome of a step."""
+        self.has_withdrawn = False
+        """Whether a step was taken back before it got a thread, and no step has been started since."""
+        self._replay = replay
+        self._context = context
+        self._journal = journal
+        self._cancelled: set[Call] = set()
+        """The running steps that the host has been asked to cancel or withdraw."""
+        self._timed_out: set[Call] = set()
+        self._first_calls: Sequence[Call] = ()
+        """The first async steps that this attempt has started."""
+        self._synchronous: Call | None = None
+        self._synchronous_at_ms = 0
+        """The time in the attempt at which the running synchronous step was started."""
+        self._outcomes: deque[tuple[Call, AttemptOutcome]] = deque()
+        """The outcomes that have arrived and are not in the write buffer yet."""
+
+    @property
+    def is_suspect(self) -> bool:
+        """See `WorkflowStatus.is_suspect`."""
+        return not self.running.isdisjoint(self._first_calls)
+
+    @property
+    def has_cancelled(self) -> bool:
+        """Whether a step that the function has cancelled is still running."""
+        return bool(self._cancelled) and any(call.is_cancelled for call in self._cancelled)
+
+    def must_wait(self, calls: Iterable[Call]) -> bool:
+        """Return whether one of these calls follows a cancelled step that is still running."""
+        if not self._cancelled:
+            return False
+        stopping = [step for step in self._cancelled if step.is_cancelled]
+        return bool(stopping) and any(
+            call.number > step.number and follows(call.origin, step.origin, step.number)
+            for call in calls
+            for step in stopping
+        )
+
+    # --- The timeout of the attempt ---
+
+    def find_longest_timeout_ms(self) -> int:
+        """Return the time that the attempt needs after its next write. See `AppendJournal.step_timeout_ms`."""
+        longest_ms = STOP_MS if self._timed_out or self.has_cancelled else 0
+        for call in itertools.chain(self.running, self._replay.calls.queued_steps.values()):
+            if call.payload is not None and call.payload.handler.timeout_s is not None:
+                longest_ms = max(longest_ms, find_timeout_ms(call, self._context) or MAX_MS)
+        return longest_ms
+
+    def _needs_more_time(self, calls: Sequence[Call]) -> bool:
+        """Return whether the attempt could time out before one of these steps has had its own timeout."""
+        journal = self._journal
+        left_ms = journal.written_at_ms + journal.timeout_ms + STEP_START_SLACK_MS - self._context.elapsed_ms
+        needed_ms = max([find_timeout_ms(call, self._context) or MAX_MS for call in calls], default=0)
+        return journal.timeout_ms > 0 and needed_ms > left_ms
+
+    def wait(self, *delays_ms: int) -> Action:
+        """Wait for the running steps, at most for the shortest delay.
+
+        Once half of the attempt's timeout has passed, write instead, because every write restarts that timeout.
+        """
+        journal = self._journal
+        if journal.timeout_ms and not self._context.find_stop_reason():
+            left_ms = journal.written_at_ms + journal.timeout_ms // 2 + 1 - self._context.elapsed_ms
+            if left_ms <= 0:
+                return journal.write()
+            delays_ms += (min(left_ms, LONGEST_WAIT_MS),)
+        return Wait(min(delays_ms) / 1000 if delays_ms else None)
+
+    # --- Starting and stopping ---
+
+    def start(self) -> Action | None:
+        """Start all requested async steps, and the first synchronous one."""
+        requested: Iterable[Call] = self._replay.calls.queued_steps.values()
+        if self._cancelled:
+            requested = (call for call in requested if not self.must_wait([call]))
+        calls = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
+        for call in calls:
+            if (outcome := call.payload.delayed_outcome) is not None:  # It has already run, so only the write is left.
+                self._replay.calls.take_step(call)
+                call.payload = call.payload._replace(delayed_outcome=None)
+                self._outcomes.append((call, outcome))
+                return self.record()
+        if self._needs_more_time(calls):
+            return self._journal.write()  # This restarts the attempt's timeout.
+        self._synchronous = next((call for call in calls if not call.payload.handler.is_async), None)
+        calls = [call for call in calls if call.payload.handler.is_async]
+        self._first_calls = self._first_calls or tuple(calls)
+        self.has_withdrawn = False
+        if self._synchronous is not None:
+            calls.append(self._synchronous)
+            self._synchronous_at_ms = self._context.elapsed_ms
+        for call in calls:
+            self._replay.calls.take_step(call)
+        self.running.update(calls)
+        return StartSteps(calls) if calls else None
+
+    def stop_unwanted(self) -> Action | None:
+        """End the steps that the function has cancelled, and those that have timed out in an earlier attempt."""
+        unwanted = [
+            call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
+        ]
+        # The timeout of a whole attempt fails only the step that its stack shows. The others run again.
+        hung = next(filter(_has_hung_attempt, unwanted), None)
+        for call in unwanted:
+            if call.timeout is not None and call.timeout.call is None and call is not hung:
+                call.timeout = None
+            if call.is_cancelled or call.timeout is not None:
+                self._replay.calls.take_step(call)
+                if call not in self.running:
+                    self._queue_outcome(call, self._describe_stop(call))
+        calls = [call for call in self.running if call.is_cancelled and call not in self._cancelled]
+        self._cancelled.update(calls)
+        return CancelSteps(sorted(calls, key=lambda call: call.number)) if calls else None
+
+    def _describe_stop(self, call: Call) -> Failed | Returned:
+        if call.timeout is None:
+            return Returned("cancelled")
+        return Failed(create_timeout_error(call, self._context, call.timeout.stack))
+
+    def await_synchronous(self) -> Action | None:
+        """Wait for the synchronous step, if any. If it should no longer start, withdraw it from the thread pool."""
+        call = self._synchronous
+        if call is None:
+            return None
+        if (action := self.record()) is not None:  # The function sees these outcomes later, but a crash keeps them.
+            return action
+        if call in self._cancelled:
+            return self.wait()
+        left_ms = self._synchronous_at_ms + THREAD_WAIT_MS - self._context.elapsed_ms
+        is_cancelling = self._replay.has_cancellation_from(self._replay.cursor)
+        # The workflow can move to another peer only if that interrupts no other step.
+        may_move = len(self.running) == 1 and (left_ms <= 0 or self._journal.page.is_draining)
+        if is_cancelling or may_move or self._context.peek_stop_reason():
+            self._cancelled.add(call)
+            return CancelSteps([call])  # This has no effect if the step has a thread by now.
+        return self.wait(left_ms) if left_ms > 0 else self.wait()
+
+    def abandon(self) -> None:
+        """Discard all further outcomes, because the function has ended."""
+        self.running.clear()
+        self._outcomes.clear()
+
+    # --- Outcomes ---
+
+    def on_timed_out(self, call: Call, stack: str) -> None:
+        if call in self.running:
+            self._timed_out.add(call)
+            self._replay.write_buffer.add(TimedOut(stack, call.id))
+            self._journal.must_flush = True
+
+    def on_ended(self, call: Call, outcome: AttemptOutcome | None) -> None:
+        if call not in self.running:
+            return  # The function has ended, or the step was rejected before it stopped.
+        self.running.remove(call)
+        self._cancelled.discard(call)
+        self._timed_out.discard(call)
+        if call is self._synchronous:
+            self._synchronous = None
+        if outcome is None:
+            self._replay.calls.return_step(call)
+            self.has_withdrawn = True
+        else:
+            self._outcomes.append((call, outcome))
+
+    def record(self) -> Action | None:
+        """Write the outcomes that have arrived, if any.
+
+        The cluster can reject side effects and large values, for example because of a quota. An outcome that has them
+        gets a write of its own, so that the rejection concerns only its step.
+        """
+        journal = self._journal
+        while self._outcomes:
+            call, outcome = self._outcomes[0]
+            self.has_recorded = True
+            if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects or find_blobs(outcome.result)):
+                if not journal.can_write_all:
+                    return journal.write()
+                self._outcomes.popleft()
+                on_answer = partial(self._on_effects_answered, call, outcome)
+                journal.prepare([Ended(call.id, outcome.result)], outcome.staged, outcome.effects, on_answer)
+                return journal.synchronize()
+            if not self._queue_outcome(call, outcome):
+                return EndAttempt(outcome)
+            self._outcomes.popleft()
+            journal.must_flush = True
+        return journal.write() if journal.must_flush else None
+
+    def _on_effects_answered(self, call: Call, outcome: Succeeded, rejection: Refused | None) -> None:
+        """Fail or snooze a step whose side effects the cluster has rejected."""
+        if rejection is None:
+            return
+        if rejection.reason not in DELAYING_REJECTIONS:
+            self._outcomes.appendleft((call, Failed(to_staging_error(rejection))))
+            return
+        # The files of large values belong to this attempt, so a step that has written one has to run again.
+        values = [outcome.result, *map(all_arguments, outcome.staged)]
+        values += [task.signal.value for task in outcome.staged if task.signal is not None]
+        if rejection.reason == "delayed" and not any(map(find_blobs, values)):
+            call.payload = call.payload._replace(delayed_outcome=outcome)
+        doublings = 1 + min(len(call.tries), 10)
+        delay_ms = min(CAPACITY_DELAY_MS * 2**doublings, STEP_DELAY_MAX_MS)
+        self._outcomes.appendleft((call, Snoozed(delay_ms)))
+
+    def _queue_outcome(self, call: Call, outcome: AttemptOutcome) -> bool:
+        """Add the outcome of a step to the write buffer. Return False if it concerns the whole attempt instead."""
+        if isinstance(outcome, Succeeded):
+            ended = Ended(call.id, outcome.result)
+        elif call.is_cancelled:
+            ended = Ended(call.id)
+        elif isinstance(outcome, Snoozed):
+            ended = Ended(call.id, retry_ms=outcome.delay_ms)
+        elif isinstance(outcome, Failed):
+            ended = Ended(call.id, error=outcome.error, retry_ms=_retry_delay_ms(call, outcome))
+        else:
+            return False
+        self._replay.write_buffer.add(ended)
+        return True
+
+
+def _has_hung_attempt(call: Call) -> bool:
+    """Return whether a whole attempt has timed out inside this step, as happens if the step holds the GIL."""
+    if call.timeout is None or call.timeout.call is not None:
+        return False
+    code = getattr(inspect.unwrap(call.payload.handler.function), "__code__", None)
+    return code is not None and f" in {code.co_name}\n" in call.timeout.stack
+
+
+def _retry_delay_ms(call: Call, failed: Failed) -> int | None:
+    """Return the delay before the next try of a failed step, or None if it has no further try."""
+    retry = call.payload.handler.retry
+    failures = 1 + sum([each.error is not None for each in call.tries])  # A snooze does not count.
+    if failed.retry_override == "retry":  # The step has raised `RetryAfter`.
+        return failed.delay_ms if retry is not None and failures <= retry.max else None
+    if failed.retry_override:
+        return None
+    return next_retry_ms(retry, call.id, failures, failed.error)

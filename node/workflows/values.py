@@ -1,0 +1,345 @@
+"""Convert the arguments, results and signals of a workflow, so that its body sees the same values in every replay.
+
+The first conversion of a value applies its validators and fills in its defaults. If the data does not determine the
+outcome, the journal records the converted form. Every later conversion restores the value from that form.
+
+Invariants:
+- A value that the current types cannot restore raises `DivergenceError`, which never reaches the body.
+- A value keeps the types of its parts, although other annotations may accept the same JSON data.
+- A field that a deploy adds receives its default once. A rollback returns to the form that the older code saw.
+"""
+
+import contextlib
+import logging
+import sys
+from collections.abc import Callable, Sequence
+from random import Random
+from typing import Any, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.conversion.blobs import JOURNALED_INLINE_BYTES
+from quorate.conversion.codec import Codec, find_change, has_record, was_validated
+from quorate.conversion.converter import Argument, Converter, join_arguments, split_arguments
+from quorate.conversion.plain import SCALARS, ConversionError, convert_named, encode_json
+from quorate.conversion.restoration import normalize, restoring
+from quorate.conversion.untyped import TAG_BYTES, AnyCodec
+from quorate.conversion.value_types import ValueTypes
+from quorate.node.handlers.values import NoRoomError, ValueStore
+from quorate.node.invocation.arguments import restore_value
+from quorate.node.workflows.encodings import RecordedEncodings
+from quorate.scheduling.model.handler import Arguments, SignalDefinition
+from quorate.scheduling.model.journal import REPLY_MAX_BYTES, TEXT_MAX, Observed
+from quorate.scheduling.workflows.arguments import CallArguments
+from quorate.scheduling.workflows.calls import Call, describe_call
+from quorate.scheduling.workflows.divergence import DivergenceError
+from quorate.scheduling.workflows.replay import Replay
+
+Parser = Callable[[bytes], Any]
+
+_UNTYPED = AnyCodec(lambda: False)
+
+log = logging.getLogger("quorate.workflow")
+
+
+class RecordedValues:
+    """The values of one attempt. The methods raise `ValueLostError` if they need a blob that no peer has."""
+
+    def __init__(self, replay: Replay, store: ValueStore) -> None:
+        self.validated: set[bytes] = set()
+        """The digests of the values that the workflow has received through validators. See `Restoration`."""
+        self._replay = replay
+        self._observations = replay.observations
+        self._store = store
+        self.encodings = RecordedEncodings(replay.observations, store, self._attach)
+
+    def read_argument(self, converter: Converter, argument: Argument, is_accepted: bool) -> Any:
+        """Convert an argument of the workflow. Unless it `is_accepted` already, this may raise `ConversionError`."""
+        source = Observed("argument", argument.name[:TEXT_MAX])
+        was_read = self._observations.has_progress
+        if is_accepted or was_read or self._find(source):
+            subject = f"the argument `{argument.name}`"
+            return self._restore(
+                source, argument.codec, lambda: argument.value, converter.parse, subject, was_read=was_read
+            )
+        value, observed = self._accept(source, argument.codec, argument.value, argument.name)
+        # Without validators, the next attempt decides in the same way, and the write can be saved.
+        if observed != source or converter.traits.has_validators:
+            self._observations.record(observed)
+        self._record_types(source, value)
+        return value
+
+    def add_defaults(self, converter: Converter, arguments: Arguments) -> Arguments:
+        """Pass the original default for each omitted parameter whose default has changed since the workflow started."""
+        positional, keywords = split_arguments(arguments)
+        given = {*keywords, *[name for name, _ in converter.codecs.positional[: len(positional)]]}
+        named = converter.codecs.named
+        current = {name: data for name, data in converter.defaults.items() if name in named and name not in given}
+        if not current:
+            return arguments
+        source = Observed("defaults", "")
+        recorded: dict[str, Any] = {}
+        if records := self._find(source):
+            recorded = self._store.load(records[-1].value or b"{}", converter.parse)
+        if current.keys() - recorded.keys():  # This is the first run, or a deploy has added a parameter.
+            self._observations.record(self._attach(source, current | recorded))
+        restored = {}
+        for name, data in current.items():
+            if name in recorded and normalize(recorded[name]) != normalize(data):
+                restored[name], _ = restore_value(named[name], recorded[name], f"the default of `{name}`")
+        return join_arguments(positional, {**keywords, **restored}) if restored else arguments
+
+    def read_result(self, call: Call, converter: Converter | None, *, is_replaying: bool = False) -> Any:
+        """Convert the result of a call that has succeeded. The worker that produced it has accepted it."""
+        assert call.outcome is not None
+        stored = call.outcome.result or b""
+        source = Observed("result", call.id, namespace=call.outcome.namespace)
+        subject = f"the result of {describe_call(call.record)}"
+        codec = _UNTYPED if converter is None else converter.codecs.result
+        if call.record.has_typed_result and isinstance(codec, AnyCodec):
+            data = self._store.load(stored)
+            # The handler has lost its return annotation, without which "1.50" would no longer become a `Decimal`.
+            # Code without an annotation tags such values, so a tagged result is from the new code, and is safe.
+            if type(data) in (str, list, dict) and data not in ([], {}) and TAG_BYTES not in encode_json(data):
+                raise DivergenceError(f"the code can no longer convert {subject}: its annotation has been removed")
+        # New code may read a result that the old code has ignored, so the missing record of a typed one proves nothing.
+        was_read = is_replaying and not call.record.has_typed_result
+        return self._restore(
+            source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
+        )
+
+    def find_signal(self, signal: SignalDefinition, load_backlog: Callable[[str], None]) -> list[Any]:
+        """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
+        replay = self._replay
+        while (position := replay.messages.peek(signal.name)) is not None:
+            stored = replay.messages.signal_at(position).value
+            if position not in self._observations.skipped_signals:
+                if not self._observations.find("signal", str(position)):
+                    replay.check_first_read(signal.name)
+                try:
+                    return [self.read_signal(signal, position, stored)]
+                except (ConversionError, msgspec.DecodeError, RecursionError) as error:
+                    problem = str(error).encode(errors="replace").decode()
+                    self._observations.skip_signal(position, problem)
+                    log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
+            replay.messages.take(signal.name)  # The value is skipped.
+            load_backlog(signal.name)
+        return []
+
+    def read_signal(self, signal: SignalDefinition, position: int, stored: bytes) -> Any:
+        """Convert the value of a signal. If no attempt has read it before, this may raise `ConversionError`."""
+        source = Observed("signal", str(position))
+        parse = signal.converter.parse
+        codec = signal.converter.codecs.named["value"]
+        if self._find(source):
+            subject = f"the value of the signal {signal.name} (entry {position})"
+            return self._restore(source, codec, lambda: self._store.load(stored, parse), parse, subject, was_read=True)
+        value, observed = self._accept(source, codec, self._store.load(stored, parse), "value")
+        self._record_types(source, value)  # It comes first, because a write may end between the two records.
+        self._observations.record(observed)
+        return value
+
+    def store_reply(self, position: int, data: Any) -> tuple[bytes, int]:
+        """Return the stored form of a reply and its size. A reply that the journal already has is only measured."""
+        max_bytes = REPLY_MAX_BYTES if self._replay.messages.find_recorded_reply(position) is None else 0
+        return self._dump(data, max_bytes)
+
+    def _dump(self, data: Any, max_bytes: int) -> tuple[bytes, int]:
+        try:
+            return self._store.dump(data, max_bytes, inline_bytes=JOURNALED_INLINE_BYTES)
+        except OSError as error:
+            raise NoRoomError(f"cannot store a large value: {error}") from error
+
+    def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
+        """Encode arguments that a validator rejects now, if it has accepted them before. Otherwise return None.
+
+        The validators of an object ran when it was created. Other values were accepted if the journal has the call,
+        or if the workflow has received them with the same annotation.
+        """
+        with contextlib.suppress(ConversionError):
+            with restoring():
+                encoded = converter.encode_arguments(arguments)
+            if not self._replay.recorded.has_match(converter.name, CallArguments(encoded, converter)):
+                for argument in converter.locate_arguments(arguments):
+                    self._validate_if_new(argument)
+            return encoded
+        return None
+
+    def _validate_if_new(self, argument: Argument) -> None:
+        """Raise `ConversionError` if the validators reject a value that they have not accepted before."""
+        if not has_record(argument.value) and not was_validated(argument.codec, argument.value, self.validated):
+            argument.codec.encode(argument.value, True)
+
+    def encode_signal(self, signal: SignalDefinition, value: Any, target: str) -> Any:
+        """Return the JSON form of a value for another workflow. Validators apply as in `encode_accepted`."""
+        try:
+            return signal.encode(value)
+        except ConversionError:
+            with restoring():
+                data = signal.encode(value)
+            converter = signal.converter
+            is_recorded = self._replay.recorded.has_match(
+                signal.name, CallArguments({"to": target, "value": data}, converter)
+            )
+            if not is_recorded and self.encode_accepted(converter, {"value": value}) is None:
+                raise
+            return data
+
+    def _find(self, source: Observed) -> Sequence[Observed]:
+        return self._observations.find(source.kind, source.name)
+
+    def _accept(self, source: Observed, codec: Codec, data: Any, name: str) -> tuple[Any, Observed]:
+        """Convert new input. Return its value, and the record from which `_restore` gets the same value.
+
+        That record is `source` itself if the data determines the value. It has the converted form if a validator has
+        changed the value, or if a default such as `uuid4()` was filled in.
+        """
+        value = convert_named(name, codec.decode, data)
+        if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
+            return value, source
+        with contextlib.suppress(DivergenceError):
+            restored, has_new_fields = restore_value(codec, data, name, validated=self.validated)
+            if not has_new_fields and find_change(value, restored) is None:
+                return value, source
+        try:
+            with restoring(validated=self.validated):
+                form = convert_named(name, codec.encode, value, True)
+        except ConversionError as error:
+            if find_change(value, convert_named(name, codec.decode, data)) is not None:
+                problem = "the value differs each time that it is converted, and a workflow cannot record it"
+                raise ConversionError(f"{problem}: {error.problem}", error.path) from None
+            return value, replace(source, is_verifiable=False)  # The type has no JSON form, as with a secret.
+        return value, self._attach(source, form)
+
+    def _restore(
+        self, source: Observed, codec: Codec, load: Callable[[], Any], parse: Parser, subject: str, *, was_read: bool
+    ) -> Any:
+        """Convert the latest form of a value, or an earlier one if the code has been rolled back.
+
+        Args:
+            source: Identifies the value, and stands for its original data.
+            codec: Converts the data to the current type.
+            load: Returns the original data.
+            parse: Parses a recorded form.
+            subject: Names the value in an error.
+            was_read: Whether an earlier attempt has certainly given the value to the body.
+        """
+        forms = list(self._find(source))
+        # The original data of an argument or signal is no valid form if its validators have changed it.
+        if source.kind == "result" or not forms:
+            forms.insert(0, source)
+        *earlier, latest = forms
+
+        def restore(observed: Observed) -> tuple[Any, bool]:
+            """Convert and check one form. Return the value, and whether it has gained new fields."""
+            data = load() if observed.value is None else self._store.load(observed.value, parse)
+            value, has_new_fields = restore_value(
+                codec, data, subject, is_exact=observed.is_verifiable, validated=self.validated
+            )
+            if was_read:
+                self._check_plain(source, data, value, subject)
+            self._check_types(source, value, subject, is_annotated=not isinstance(codec, AnyCodec))
+            return value, has_new_fields
+
+        try:
+            value, has_new_fields = restore(latest)
+        except DivergenceError:
+            for observed in reversed(earlier):
+                with contextlib.suppress(DivergenceError):
+                    value, has_new_fields = restore(observed)
+                    if not has_new_fields:  # A renamed field would otherwise get its default, and lose its value.
+                        return value
+            raise
+        if has_new_fields and latest.is_verifiable:
+            self._record_new_fields(source, codec, value, subject)
+        if not isinstance(codec, AnyCodec):
+            self._record_types(source, value)
+        return value
+
+    def _record_types(self, source: Observed, value: Any) -> None:
+        """Record the types in a value once, unless it is plain JSON. JSON does not say whether "1.50" is a string."""
+        record = _identify_types(source)
+        if type(value) in SCALARS or self._find(record):
+            return
+        types = ValueTypes(value)
+        if not types.is_plain:
+            self._observations.record(replace(record, value=encode_json(types.describe())))
+
+    def _check_plain(self, source: Observed, data: Any, value: Any, subject: str) -> None:
+        """Check a value that an earlier attempt has read. Without recorded types, it was plain JSON or tagged."""
+        if type(value) in SCALARS or self._find(_identify_types(source)):
+            return
+        if not ValueTypes(value).is_plain and TAG_BYTES not in encode_json(data):
+            problem = "the plain JSON that the workflow saw would become another type"
+            raise DivergenceError(f"the code can no longer convert {subject}: {problem}")
+
+    def _check_types(self, source: Observed, value: Any, subject: str, *, is_annotated: bool) -> None:
+        """Raise `DivergenceError` if a restored value has other types than those that were recorded for it."""
+        for observed in self._find(_identify_types(source)):
+            try:
+                ValueTypes(value).check(msgspec.json.decode(observed.value or b"{}"), is_annotated=is_annotated)
+            except ConversionError as error:
+                problem = ConversionError(error.problem, error.path.removeprefix("."))
+                raise DivergenceError(f"the code can no longer convert {subject}: {problem}") from None
+
+    def _record_new_fields(self, source: Observed, codec: Codec, value: Any, subject: str) -> None:
+        """Record a value with the defaults of its new fields, so that a generated default stays the same."""
+        try:
+            with restoring():
+                form = convert_named("", codec.encode, value, True)
+        except ConversionError as error:
+            raise DivergenceError(f"the defaults of the new fields in {subject} cannot be recorded: {error}") from None
+        if source.kind != "result" and not self._find(source):
+            self._observations.record(source)  # The original data remains the form for a rollback.
+        self._observations.record(self._attach(source, form))
+
+    def _attach(self, source: Observed, form: Any) -> Observed:
+        """Return a record with JSON data as its value. Large data goes into blobs."""
+        stored, _ = self._dump(form, sys.maxsize)
+        return replace(source, value=stored)
+
+
+class RandomStream:
+    """A generator that repeats its values in every replay, and detects that new code has shifted them."""
+
+    def __init__(self, replay: Replay, kind: Literal["random", "uuid"]) -> None:
+        self.generator = Random(replay.sagas.random_seed + kind.encode())
+        self._seed = replay.sagas.random_seed
+        self._replay = replay
+        self._kind = kind
+        self._mark = self.read_mark()
+
+    def follow_seed(self) -> None:
+        """Begin a new sequence if a retry has changed the seed. The code may hold the generator, so it is kept."""
+        if self._seed != self._replay.sagas.random_seed:
+            self._seed = self._replay.sagas.random_seed
+            self.generator.seed(self._seed + self._kind.encode())
+
+    def read_mark(self) -> bytes:
+        """Identify how far the generator has advanced, by a word of its current block and the position in it."""
+        state = self.generator.getstate()[1]
+        return b"[%d,%d]" % (state[0], state[-1])
+
+    def check(self) -> None:
+        """Compare the values that the code has used since it last waited with the journal, or record them."""
+        mark = self.read_mark()
+        if mark == self._mark:
+            return
+        self._mark = mark
+        cursor, events = self._replay.moment
+        observed = Observed(self._kind, f"{cursor}.{events}", mark)
+        recorded = self._replay.observations.find(observed.kind, observed.name)
+        if not recorded:
+            self._replay.observations.record(observed)
+        elif msgspec.json.decode(recorded[0].value or b"null") != msgspec.json.decode(mark):
+            use = "`uuid()`" if self._kind == "uuid" else "`random`"
+            raise DivergenceError(
+                f"the code uses {use} more or less often than before {self._replay.calls.describe_last_request()}, "
+                "which changes the values that it gets"
+            )
+
+
+def _identify_types(source: Observed) -> Observed:
+    """Return the empty record that has the types of a value."""
+    return Observed("types", f"{source.kind} {source.name}"[:TEXT_MAX], namespace=source.namespace)
