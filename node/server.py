@@ -80,9 +80,9 @@ from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obs
 from quorate.node.transport.handshake import HandshakeRejection
 from quorate.node.transport.network import Transport
 from quorate.node.usage_metrics import UsageMetrics, WorkflowCacheMetrics
+from quorate.node.workers.pool.local_worker import LocalWorker
 from quorate.node.workers.pool.pool import OnDone, WorkerPool
 from quorate.node.workers.pool.surviving_handlers import SurvivingHandlers
-from quorate.node.workers.pool.worker import LocalWorker
 from quorate.node.workers.protocol.messages import LogFailure, WorkerSettings
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.declaration import Declaration

@@ -185,6 +185,15 @@ def awaiting_frames(coroutine: Any) -> list[FrameType]:
     return list(dropwhile(lambda frame: _module_of(frame).startswith(_RUNTIME_PREFIXES), frames))
 
 
+def add_awaiting_frames(task: "asyncio.Task[Any] | None", executing: list[FrameType]) -> list[FrameType]:
+    """Put the frames of a suspended task before those of the thread or child task that it awaits."""
+    if task is None:
+        return executing
+    awaiting = awaiting_frames(task.get_coro())
+    is_task_executing = bool(set(executing) & set(awaiting))
+    return executing if is_task_executing else awaiting + executing
+
+
 def format_stack(frames: Sequence[FrameType], header: str = STACK_HEADER) -> str:
     shown = [(frame, frame.f_lineno or 0) for frame in frames if not _is_forwarder(frame)]
     if len(shown) > STACK_FRAMES:

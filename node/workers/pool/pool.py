@@ -45,8 +45,9 @@ from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.pool.containment import MAX_EXTENSION_S, Containment, blame_for_exit, requeue_lost
 from quorate.node.workers.pool.culprits import describe_location
+from quorate.node.workers.pool.local_worker import RegistryLoader
 from quorate.node.workers.pool.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
-from quorate.node.workers.pool.worker import SATURATED_CPU, STALL_S, RegistryLoader, Worker, WorkerJob
+from quorate.node.workers.pool.worker import SATURATED_CPU, STALL_S, Worker, WorkerJob
 from quorate.node.workers.pool.workflow_cache import CachedWorkflows
 from quorate.node.workers.protocol.messages import (
     DELIVERIES_MAX,

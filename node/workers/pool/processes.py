@@ -89,12 +89,14 @@ class ProcessWorker(Worker, asyncio.Protocol):
         with contextlib.ExitStack() as stack, contextlib.ExitStack() as on_error:
             memory_fd = create_memory_file()
             stack.callback(os.close, memory_fd)
-            super().__init__(SharedState(memory_fd), listener, isolated=init.isolated)
+            super().__init__(SharedState(memory_fd), isolated=init.isolated)
             own_end, worker_end = socket.socketpair()
             stack.enter_context(worker_end)
             on_error.enter_context(own_end)
             self._reaper = launch(worker_end.fileno(), memory_fd)
             on_error.pop_all()
+        self._listener = listener
+        self._loop = asyncio.get_running_loop()
         self._init = init
         self._socket = own_end
         self._greeting: bytes | None = b""

@@ -28,8 +28,9 @@ from quorate.node.system.fork_safety import FORK_ADVICE, FORK_PROBLEM, supports_
 from quorate.node.system.host import is_process_stopped, process_memory_bytes
 from quorate.node.system.import_path import pin_import_entry
 from quorate.node.workers.pool.culprits import read_stack
+from quorate.node.workers.pool.local_worker import LocalWorker
 from quorate.node.workers.pool.processes import ForkServer, ProcessWorker, spawn_interpreter
-from quorate.node.workers.pool.worker import LocalWorker, Worker, WorkerJob
+from quorate.node.workers.pool.worker import Worker, WorkerJob
 from quorate.node.workers.protocol.messages import (
     NAMESPACE_WORKERS,
     AttemptFinished,

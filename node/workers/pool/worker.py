@@ -5,38 +5,25 @@ Invariants:
 - The supervisor learns of a worker's exit exactly once, after its last message.
 """
 
-import asyncio
 import contextlib
-import contextvars
-import importlib
 import math
 import os
 import signal
-import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from quorate.consensus.protocol.telemetry import Progress
-from quorate.node.handlers.registry import HandlerRegistry
-from quorate.node.invocation.calls import copy_variables
 from quorate.node.invocation.interruption import find_silence_limit_s
-from quorate.node.invocation.output import capture_log_records, copy_printed_lines, install_record_factory
 from quorate.node.system.host import process_cpu_s
 from quorate.node.workers.pool.culprits import ActivityWatch
-from quorate.node.workers.process.runner import AttemptRunner
 from quorate.node.workers.protocol.messages import (
     FromWorker,
     RunAttempt,
     SetThreadLimit,
     StopWorker,
     ToWorker,
-    WorkerFailed,
-    WorkerReady,
-    WorkerSettings,
-    WorkerStarting,
 )
 from quorate.node.workers.protocol.shared_state import SLOTS, SharedState
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskId
@@ -53,9 +40,6 @@ IDLE_TIMEOUT_S = 30.0
 BUSY_START_CPU = 0.02
 BUSY_START_WEIGHT = 0.1
 """While a starting worker uses at least `BUSY_START_CPU` of a core, only this share of the time counts as waiting."""
-
-RegistryLoader = Callable[[Callable[[str], None]], HandlerRegistry]
-"""Imports the handlers of an in-process worker. It passes a description of each step to its argument."""
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -161,7 +145,7 @@ class Worker(ABC):
     """Like `silent_s`, but a blocked event loop does not count."""
     dumped_at = 0.0
 
-    def __init__(self, state: SharedState, listener: WorkerListener, *, isolated: bool) -> None:
+    def __init__(self, state: SharedState, *, isolated: bool) -> None:
         self.state = state
         self.isolated = isolated
         self.watch = ActivityWatch(state)
@@ -203,8 +187,6 @@ class Worker(ABC):
         self.saturated = False
         self.cpu_window = (0.0, 0.0)
         """The monotonic times between which `saturated` was measured."""
-        self._listener = listener
-        self._loop = asyncio.get_running_loop()
         self._free_slots: list[int] = []
         self._used_slots = 0
         """The number of slots that the worker has not reported on. With the free ones, they form a range from 0."""
@@ -364,77 +346,3 @@ class Worker(ABC):
 
     @abstractmethod
     def _kill(self) -> None: ...
-
-
-class LocalWorker(Worker):
-    """A worker in the peer's own process, which an embedded peer uses by default. Its threads cannot be killed."""
-
-    is_process = False
-
-    def __init__(self, load: RegistryLoader, settings: WorkerSettings, listener: WorkerListener) -> None:
-        super().__init__(SharedState(), listener, isolated=False)
-        install_record_factory()
-        capture_log_records()
-        copy_printed_lines()
-        self._runner: AttemptRunner | None = None
-        self._inbox: list[FromWorker] = []
-        self._peer_variables = contextvars.copy_context()
-        """The context of calls into the peer. With a handler's context, the peer would log as part of its task."""
-        self._drain_scheduled = False
-        self._exited = False
-        arguments = (self._serve, load, settings)
-        threading.Thread(target=copy_variables().run, args=arguments, name="quorate-hooks", daemon=True).start()
-
-    def sample(self, now: float, elapsed_s: float) -> None:
-        """Do nothing, because the peer can neither replace this worker nor add another."""
-
-    def list_tasks_in_threads(self) -> set[TaskId]:
-        """Return the tasks whose code a thread is running. Any thread may ask, even after the worker has stopped."""
-        return set() if self._runner is None else self._runner.list_tasks_in_threads()
-
-    def _serve(self, load: RegistryLoader, settings: WorkerSettings) -> None:
-        try:
-            importlib.invalidate_caches()  # A module that an earlier worker did not find may exist by now.
-            registry = load(lambda step: self._send_to_peer(WorkerStarting(os.getpid(), step), False))
-            runner = AttemptRunner(registry, settings, self.state, self._send_to_peer)
-            runner.start()
-        except BaseException as error:  # noqa: BLE001 - the peer reports it and tries again
-            self._send_to_peer(WorkerFailed(str(error) or type(error).__name__), False)
-        else:
-            self._runner = runner
-            if self.kill_reason:
-                runner.receive(StopWorker())
-            self._send_to_peer(WorkerReady(os.getpid(), registry.manifest()), False)
-            runner.serve()
-        with contextlib.suppress(RuntimeError):  # The event loop may be closed.
-            self._loop.call_soon_threadsafe(self._exit)
-
-    def _send_to_peer(self, message: FromWorker, _batch: bool) -> None:
-        """Pass a message to the event loop. Several calls in quick succession wake it only once."""
-        self._inbox.append(message)
-        if not self._drain_scheduled:
-            self._drain_scheduled = True
-            with contextlib.suppress(RuntimeError):  # The event loop may be closed.
-                self._loop.call_soon_threadsafe(self._drain, context=self._peer_variables)
-
-    def _drain(self) -> None:
-        # The flag is cleared first, so that any later message schedules another call.
-        self._drain_scheduled = False
-        messages = self._inbox[:]
-        del self._inbox[: len(messages)]
-        if not self._exited:
-            self._listener.on_messages(self, messages)
-
-    def _transmit(self, messages: list[ToWorker]) -> None:
-        if self._runner is not None:
-            for message in messages:
-                self._runner.receive(message)
-
-    def _kill(self) -> None:
-        self._transmit([StopWorker()])
-        self._loop.call_soon(self._exit)
-
-    def _exit(self) -> None:
-        if not self._exited:
-            self._exited = True
-            self._listener.on_exit(self, "stopped")

@@ -36,6 +36,7 @@ from quorate.node.invocation.output import capture_log_records, capture_printed_
 from quorate.node.system.fork_safety import ForkGuard
 from quorate.node.system.logs import configure_worker_logging
 from quorate.node.system.tuning import start_heap_trimmer
+from quorate.node.workers.process.attempts import WorkerMode
 from quorate.node.workers.process.attribution import record_crashes
 from quorate.node.workers.process.fork_server import serve_forks
 from quorate.node.workers.process.import_log import IMPORT_LOG_VARIABLE, ImportLog
@@ -92,13 +93,13 @@ class PeerConnection:
         return messages[0]
 
     def report_step(self, step: str) -> None:
-        self.send(WorkerStarting(os.getpid(), step), False)
+        self.send(WorkerStarting(os.getpid(), step), batch=False)
 
     def start_threads(self, runner: AttemptRunner) -> None:
         threading.Thread(target=self._deliver, args=(runner,), name="quorate-reader", daemon=True).start()
         threading.Thread(target=self._write_batches, name="quorate-writer", daemon=True).start()
 
-    def send(self, message: FromWorker, batch: bool) -> None:
+    def send(self, message: FromWorker, *, batch: bool) -> None:
         self._frames.append(encode_frame(message))
         if not batch:
             self._flush()
@@ -187,12 +188,12 @@ def main(socket_fd: int, memory_fd: int) -> None:
         registry.load_sources(init.sources, connection.report_step)
         manifest = registry.manifest()
     except (HandlerModuleError, ValueError) as error:
-        connection.send(WorkerFailed(str(error)), False)
+        connection.send(WorkerFailed(str(error)), batch=False)
         return
     connection.reopen()
     stop_signals.install()  # An imported library may have replaced the signal handlers.
     if guard is not None and (obstacle := guard.prepare()):
-        connection.send(ForkUnsafe(obstacle), False)
+        connection.send(ForkUnsafe(obstacle), batch=False)
     elif guard is not None:
         os.close(memory_fd)
         socket_fd, memory_fd = serve_forks(connection.socket)
@@ -232,22 +233,23 @@ def _run_worker(
     os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
     faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
     try:
-        runner = AttemptRunner(registry, init.settings, state, connection.send, init.isolated, stop_signals)
+        mode = WorkerMode(has_own_process=True, isolated=init.isolated, may_interrupt=True)
+        runner = AttemptRunner(registry, init.settings, state, connection.send, mode, lambda: stop_signals.received)
         # An application may configure logging when it is imported or in a start hook.
         configure_worker_logging(init.settings.logging)
         runner.start()
         runner.startup_threads = frozenset(threading.enumerate())
         capture_printed_lines(configure_worker_logging(init.settings.logging))
     except (HandlerModuleError, ValueError) as error:
-        connection.send(WorkerFailed(str(error)), False)
+        connection.send(WorkerFailed(str(error)), batch=False)
         return
     stop_signals.install()  # A start hook may have replaced the signal handlers.
     if init.isolated:
-        signal.signal(signal.SIGURG, lambda _signum, frame: runner.on_interrupt_signal(frame))
+        signal.signal(signal.SIGURG, lambda _signum, frame: runner.stopper.on_interrupt_signal(frame))
     record_crashes(memory_fd)  # An earlier crash is reported on standard error.
     connection.start_threads(runner)
     start_heap_trimmer()
-    connection.send(WorkerReady(os.getpid(), manifest), False)
+    connection.send(WorkerReady(os.getpid(), manifest), batch=False)
     runner.serve()
 
 

@@ -1,6 +1,8 @@
 """Run the workflows of a real worker: functions on `BodyThreads`, async steps on the loop, and others in the pool.
 
-The peer decides which parked workflows to keep. The worker checks that an attempt may continue the one that it has.
+A workflow is *parked* while its function stays in memory between two attempts. The peer decides which parked workflows
+to keep, and the worker checks that an attempt may continue the one that it has. An evicted function *unwinds*: an
+exception passes through it, so that its `finally` blocks run.
 
 Invariants:
 - At most one thread is in an execution at a time, and an event that arrives meanwhile gets it another turn.
@@ -8,6 +10,7 @@ Invariants:
 """
 
 import asyncio
+import contextvars
 import gc
 import logging
 import math
@@ -15,25 +18,27 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.node.invocation.calls import copy_variables
 from quorate.node.invocation.interruption import Interruption, find_threads, format_stack
 from quorate.node.system.clock import RunningClock
+from quorate.node.workers.process.attempts import ActiveAttempt, ActiveAttempts
 from quorate.node.workers.process.attribution import wait_forever
 from quorate.node.workers.process.body_threads import MAX_IDLE_THREADS, BodyThreads
+from quorate.node.workers.process.event_loop import HandlerLoop
+from quorate.node.workers.process.step_watch import StepWatch
+from quorate.node.workers.process.thread_pool import ThreadPool
 from quorate.node.workers.process.turns import Turn, Wakeup
 from quorate.node.workers.protocol.messages import AttemptFinished, WorkflowReport
-from quorate.node.workers.protocol.shared_state import ABANDONED, ActivityKind
+from quorate.node.workers.protocol.shared_state import ABANDONED
 from quorate.node.workflows.body import Body
 from quorate.node.workflows.run import create_execution
 from quorate.node.workflows.step_runs import StepRun
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import Suspend
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, TaskId
-
-if TYPE_CHECKING:
-    from quorate.node.workers.process.runner import ActiveAttempt, AttemptRunner
 
 THREAD_BYTES = 256 * 1024
 """What the thread of a parked synchronous function counts for in the size of the cache.
@@ -62,24 +67,41 @@ IDLE_COLLECTION_PAUSE_FACTOR = 5
 log = logging.getLogger("quorate.worker")
 
 
+class _Collection(NamedTuple):
+    """A run of the garbage collector. `ended_at` is infinite while it is queued or running."""
+
+    ended_at: float
+    duration_s: float
+
+
 class WorkflowHosts:
     """The workflows in the memory of one worker."""
 
-    def __init__(self, clock: RunningClock, *, may_interrupt: bool, has_greenlets: bool = False) -> None:
-        self.clock = clock
+    def __init__(
+        self, clock: RunningClock, *, may_interrupt: bool, has_cache: bool = True, has_greenlets: bool = False
+    ) -> None:
         self.threads = BodyThreads(has_greenlets=has_greenlets)
         self.blocked_threads: set[int] = set()
         """The threads of the functions that wait in a synchronous call. A search for running code skips them."""
         self.parked: dict[TaskId, WorkflowHost] = {}
         self.unwinding: set[WorkflowHost] = set()
         """The evicted workflows that have not ended yet."""
-        self.has_stuck_function = self.is_closed = False
-        self.thread_refused_at: float | None = None
-        """Set while the worker is short of threads."""
+        self.has_stuck_function = False
+        """Whether an evicted function has been unwinding for too long, so that the worker should be replaced."""
+        self.is_closed = False
         self.garbage_bytes = 0
+        """The estimated memory of the workflows that have ended since the latest collection."""
+        self._clock = clock
         self._may_interrupt = may_interrupt
-        self._last_collection = 0.0, 0.0
-        """The time at which the latest collection has ended, or infinity while it runs, and its duration."""
+        self._has_cache = has_cache
+        self._thread_refused_at: float | None = None
+        """Set while the worker is short of threads."""
+        self._last_collection = _Collection(ended_at=0.0, duration_s=0.0)
+
+    def may_park(self, *, needs_thread: bool) -> bool:
+        """Return whether a function may stay in memory when its attempt ends."""
+        is_short_of_threads = needs_thread and self._thread_refused_at is not None
+        return self._has_cache and not self.is_closed and not is_short_of_threads
 
     def take(self, attempt: Attempt, handler: Handler | None) -> "WorkflowHost | None":
         """Return the parked workflow that an attempt continues. Evict one that the attempt must not continue."""
@@ -96,7 +118,9 @@ class WorkflowHosts:
             earlier.evict()
 
     def evict(self, task: TaskId, fence: int) -> None:
+        """Evict the workflow that the attempt with this fencing token has parked, if it is still there."""
         host = self.parked.get(task)
+        # Two threads may get here at shutdown, and only the one that removes the host evicts it.
         if host is not None and host.fence == fence and self.parked.pop(task, None) is host:
             host.evict()
 
@@ -110,31 +134,31 @@ class WorkflowHosts:
         """After `close`, wait for the functions to end, because their `finally` blocks may need the application."""
         deadline = time.monotonic() + CLOSE_S
         while self.unwinding and time.monotonic() < deadline:
-            self.clock.tick(CLOSE_POLL_S)  # The monitor has stopped.
+            self._clock.tick(CLOSE_POLL_S)  # The monitor has stopped.
             self._stop_overdue(CLOSE_S / 2)
             time.sleep(CLOSE_POLL_S)
 
     def on_thread_refused(self) -> None:
-        if self.thread_refused_at is None and self.parked:
+        """Release the idle threads, and park no function that needs a thread for `THREAD_SHORTAGE_S`."""
+        if self._thread_refused_at is None and self.parked:
             log.warning("The host has reached its limit on threads, so synchronous workflows leave the cache")
-        self.thread_refused_at = time.monotonic()
+        self._thread_refused_at = time.monotonic()
         self.threads.limit_idle(0)
 
     def check(self, *, is_idle: bool = False) -> None:
         """Do the periodic work, without blocking."""
         now = time.monotonic()
         self._stop_overdue(UNWIND_S)
-        if self.thread_refused_at is not None and now - self.thread_refused_at > THREAD_SHORTAGE_S:
-            self.thread_refused_at = None
+        if self._thread_refused_at is not None and now - self._thread_refused_at > THREAD_SHORTAGE_S:
+            self._thread_refused_at = None
             self.threads.limit_idle(0 if self.is_closed else MAX_IDLE_THREADS)
-        ended_at, duration_s = self._last_collection
-        pause_s = duration_s * (IDLE_COLLECTION_PAUSE_FACTOR if is_idle else COLLECTION_PAUSE_FACTOR)
-        if self.garbage_bytes >= GARBAGE_BYTES and now >= ended_at + pause_s and gc.isenabled():
-            self._last_collection = math.inf, 0.0
+        if self._is_collection_due(now, is_idle=is_idle):
+            self._last_collection = _Collection(ended_at=math.inf, duration_s=0.0)
             self.threads.put(self._collect_garbage)  # The application's finalizers may block.
 
     def _stop_overdue(self, limit_s: float) -> None:
-        now = self.clock.now()
+        """Interrupt the evicted functions that have been unwinding for longer than `limit_s`."""
+        now = self._clock.now()
         for host in self.unwinding.copy():
             if host.execution.thread is None:
                 continue  # In a busy worker, it can wait for its turn for longer than the limit.
@@ -142,41 +166,68 @@ class WorkflowHosts:
             if now - host.unwinding_since > limit_s and host.stop_unwinding(may_interrupt=self._may_interrupt):
                 self.has_stuck_function = True
 
+    def _is_collection_due(self, now: float, *, is_idle: bool) -> bool:
+        ended_at, duration_s = self._last_collection
+        pause_s = duration_s * (IDLE_COLLECTION_PAUSE_FACTOR if is_idle else COLLECTION_PAUSE_FACTOR)
+        return self.garbage_bytes >= GARBAGE_BYTES and now >= ended_at + pause_s and gc.isenabled()
+
     def _collect_garbage(self) -> None:
-        self.garbage_bytes, started = 0, time.thread_time()
+        self.garbage_bytes = 0
+        cpu_before_s = time.thread_time()
         gc.collect()
-        self._last_collection = time.monotonic(), time.thread_time() - started
+        self._last_collection = _Collection(ended_at=time.monotonic(), duration_s=time.thread_time() - cpu_before_s)
 
 
 class WorkflowHost:
-    """Implements `Host` for one execution."""
+    """Implements `Host` for one execution, which may span several attempts."""
 
-    def __init__(self, runner: "AttemptRunner", active: "ActiveAttempt") -> None:
+    def __init__(
+        self,
+        active: ActiveAttempt,
+        variables: contextvars.Context,
+        hosts: WorkflowHosts,
+        attempts: ActiveAttempts,
+        loop: HandlerLoop,
+        step_threads: ThreadPool[Callable[[], None]],
+        steps: StepWatch,
+    ) -> None:
+        """Create the execution of an attempt's workflow, with a copy of the context variables in `variables`."""
         self.handler = active.handler
         self.fence = active.context.raw_fence
         """The fencing token of the latest attempt."""
         self.unwinding_since = math.inf
         """When the function was first seen running after its eviction."""
-        self._runner = runner
-        self._hosts = runner.workflows
+        self._hosts = hosts
+        self._attempts = attempts
+        self._loop = loop
+        self._step_threads = step_threads
+        self._steps = steps
         self._active = active
         self._was_cached = False
+        """Whether the current attempt has continued a parked function."""
         self._interruption: Interruption | None = None
         self._turn = Turn()
-        self._note = ABANDONED
-        """The note of the function's thread."""
+        self._activity_id = ABANDONED
+        """What `SharedState.enter` has returned to the function's thread."""
         self._unblocked = threading.Lock()
         """Held except while the function's thread is being released from `block`."""
         self._unblocked.acquire()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
-        self._busy_s = self._cpu_s = 0.0
-        """The time that the steps of this attempt have taken, and the CPU time of the synchronous ones."""
-        self.execution = create_execution(self.handler, active.context, self, runner.copy_variables())
+        """The monotonic time at which the function is due for another turn without an event."""
+        self._steps_s = 0.0
+        """The time that the steps of this attempt have taken."""
+        self._steps_cpu_s = 0.0
+        """The CPU time of the synchronous ones."""
+        self.execution = create_execution(self.handler, active.context, self, copy_variables(variables))
 
-    def resume(self, active: "ActiveAttempt") -> None:
-        self._active, self.fence, self._was_cached = active, active.context.raw_fence, True
-        self._busy_s = self._cpu_s = 0.0
+    def resume(self, active: ActiveAttempt) -> None:
+        """Continue the parked function in a new attempt."""
+        self._active = active
+        self.fence = active.context.raw_fence
+        self._was_cached = True
+        self._steps_s = 0.0
+        self._steps_cpu_s = 0.0
         self.execution.resume()
 
     def evict(self) -> None:
@@ -185,7 +236,9 @@ class WorkflowHost:
 
     def stop_unwinding(self, *, may_interrupt: bool) -> bool:
         """Report and interrupt an evicted function that runs the application's code. Return whether it does."""
-        context, greenlet, blocked = self.execution.context, self._active.channel.greenlet, self._hosts.blocked_threads
+        context = self.execution.context
+        greenlet = self._active.channel.greenlet
+        blocked = self._hosts.blocked_threads
         if self._interruption is None:
             threads = {} if self.execution.thread is None else find_threads(context, greenlet, blocked)
             if not threads:
@@ -199,17 +252,19 @@ class WorkflowHost:
 
     def find_busy_task(self) -> "asyncio.Task[Any] | None":
         """Return the task that keeps the attempt from ending: a branch that never waits, or else the oldest step."""
-        body, thread = self.execution.context.workflow, self.execution.thread
+        body = self.execution.context.workflow
+        thread = self.execution.thread
         assert isinstance(body, Body)
         if body.loop is not None and thread is not None and thread not in self._hosts.blocked_threads:
             for branch in body.loop.branches.unfinished.copy():
-                if getattr(branch, "_fut_waiter", None) is None:
+                if getattr(branch, "_fut_waiter", None) is None:  # asyncio sets it while a task awaits a future.
                     return branch
         return next(iter(self._active.channel.step_tasks.copy()), body.main)
 
     # --- Turns ---
 
     def notify(self) -> None:
+        """Give the function another turn, because an event has arrived."""
         self._continue(self._turn.wake())
 
     def _continue(self, wakeup: Wakeup) -> None:
@@ -219,37 +274,50 @@ class WorkflowHost:
             self._unblocked.release()
 
     def _take_turn(self) -> None:
+        """Run the function on the calling thread until it awaits or ends."""
         self._turn.begin()
-        self._note = self._runner.enter(self._active, ActivityKind.BODY)
-        if self._note == ABANDONED:
+        self._activity_id = self._attempts.enter_body(self._active)
+        if self._activity_id == ABANDONED:
             return
         wait = self.execution.run()
-        self._runner.state.leave(self._note)
+        self._attempts.leave(self._activity_id)
         if wait is None:
-            was_evicted = self in self._hosts.unwinding
-            self._hosts.unwinding.discard(self)
-            self._hosts.garbage_bytes += self.execution.size_bytes if was_evicted else self.execution.values_bytes
+            self._on_function_ended()
             return
-        if wait.timeout_s is not None and (at := time.monotonic() + wait.timeout_s) < self._timer_at:
-            self._timer_at = at  # An earlier timer is left alone, because a needless turn is harmless.
-            self._runner.loop.call_soon(partial(self._set_timer, wait.timeout_s))
+        if wait.timeout_s is not None:
+            self._wake_after(wait.timeout_s)
         self._continue(self._turn.end())
 
+    def _on_function_ended(self) -> None:
+        was_evicted = self in self._hosts.unwinding
+        self._hosts.unwinding.discard(self)
+        self._hosts.garbage_bytes += self.execution.size_bytes if was_evicted else self.execution.values_bytes
+
     def block(self, timeout_s: float | None) -> None:
+        """Wait on the function's own thread for an event or for `timeout_s`, as a synchronous call must."""
         if not self._turn.block():
             return
-        self._runner.state.leave(self._note)
+        thread = threading.get_ident()
+        self._attempts.leave(self._activity_id)
         self._hosts.threads.hand_over()
-        self._hosts.blocked_threads.add(thread := threading.get_ident())
+        self._hosts.blocked_threads.add(thread)
         if not self._unblocked.acquire(timeout=-1 if timeout_s is None else timeout_s):
+            # A step's thread may have borrowed the turn, so a timeout must get it back like any other event.
             self.notify()
             self._unblocked.acquire()
-        self._note = self._runner.enter(self._active, ActivityKind.BODY)
-        if self._note == ABANDONED:
+        self._activity_id = self._attempts.enter_body(self._active)
+        if self._activity_id == ABANDONED:
             wait_forever()
         self._hosts.blocked_threads.discard(thread)
 
+    def _wake_after(self, delay_s: float) -> None:
+        due_at = time.monotonic() + delay_s
+        if due_at < self._timer_at:  # An earlier timer is left alone, because a needless turn is harmless.
+            self._timer_at = due_at
+            self._loop.call_soon(partial(self._set_timer, delay_s))
+
     def _set_timer(self, delay_s: float | None) -> None:
+        """Replace the timer, or only cancel it if `delay_s` is None. This must run on the event loop."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None if delay_s is None else asyncio.get_running_loop().call_later(delay_s, self._on_timer)
@@ -261,51 +329,55 @@ class WorkflowHost:
             self.notify()
 
     def _on_timer(self) -> None:
-        self._timer, self._timer_at = None, math.inf
+        self._timer = None
+        self._timer_at = math.inf
         self.notify()
 
     # --- Requests and steps ---
 
     def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
-        is_busy = self._hosts.threads.has_queued or self._runner.threads.has_queued
+        """Send a request at once, unless other work is queued whose requests can join it in a batch."""
+        is_busy = self._hosts.threads.has_queued or self._step_threads.has_queued
         self._active.channel.send(request, reply, batch=is_busy)
 
     def start_step(self, step: StepRun) -> None:
         active = self._active
         if step.is_async:
-            self._runner.loop.call_for(active.context, partial(self._start_task, active, step))
+            self._loop.call_for(active.context, partial(self._start_async_step, active, step))
         else:
-            # A synchronous workflow has a share of the threads for its whole attempt.
-            job, priority = partial(self._run_step, active, step), active.context.assignment.priority
-            self._runner.threads.put(job, priority, is_extra=self.handler.is_async)
+            # A synchronous workflow has a share of the threads for its whole attempt, so its steps are not extra.
+            job = partial(self._run_step, active, step)
+            self._step_threads.put(job, active.context.assignment.priority, is_extra=self.handler.is_async)
 
-    def _start_task(self, active: "ActiveAttempt", step: StepRun) -> None:
+    def _start_async_step(self, active: ActiveAttempt, step: StepRun) -> None:
         started_at = time.monotonic()
 
         def on_end(outcome: AttemptOutcome) -> None:
             del active.channel.step_tasks[task]
-            self._busy_s += time.monotonic() - started_at
+            self._steps_s += time.monotonic() - started_at
             self._report_step(step, outcome)
 
-        task = step.start_task(partial(self._runner.steps.begin, active, step), on_end)
+        task = step.start_task(partial(self._steps.begin, active, step), on_end)
         active.channel.step_tasks[task] = None
 
-    def _run_step(self, active: "ActiveAttempt", step: StepRun) -> None:
-        if not step.take() or self._runner.enter(active, ActivityKind.CALL) == ABANDONED:
+    def _run_step(self, active: ActiveAttempt, step: StepRun) -> None:
+        """Run a synchronous step on the calling thread, unless it was cancelled or abandoned while it was queued."""
+        if not step.take() or self._attempts.enter_call(active) == ABANDONED:
             return
-        started_at, cpu_s = time.monotonic(), time.thread_time()
-        self._runner.steps.begin(active, step)
-        outcome = step.invoke(partial(self._runner.run_on_loop, active))
-        self._runner.exit_if_forked()
-        active.channel.thread, note = None, active.channel.note
-        self._busy_s += time.monotonic() - started_at
-        self._cpu_s += time.thread_time() - cpu_s
+        started_at = time.monotonic()
+        cpu_before_s = time.thread_time()
+        self._steps.begin(active, step)
+        outcome = step.invoke(partial(self._attempts.run_on_loop, active))
+        # Once this step is reported, the next one may start on another thread and overwrite the channel's fields.
+        activity_id = self._attempts.end_step(active)
+        self._steps_s += time.monotonic() - started_at
+        self._steps_cpu_s += time.thread_time() - cpu_before_s
         self._report_step(step, outcome)
-        self._runner.state.leave(note)
+        self._attempts.leave(activity_id)
 
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
         """Report an outcome and, if possible, write it from this thread, which saves waking the function."""
-        if not self._runner.steps.end(step, outcome):
+        if not self._steps.end(step, outcome):
             return
         has_turn = self._turn.borrow()
         step.report(outcome)
@@ -328,25 +400,24 @@ class WorkflowHost:
 
     @property
     def may_cache(self) -> bool:
-        runner = self._runner
-        is_usable = not (runner.isolated or runner.is_draining or self._hosts.is_closed)
-        has_threads = not self._has_thread or self._hosts.thread_refused_at is None
-        return is_usable and has_threads and runner.settings.cached_workflows > 0
+        return self._hosts.may_park(needs_thread=self._has_thread) and not self._attempts.is_draining
 
     def finish(self, outcome: AttemptOutcome) -> None:
-        execution, context = self.execution, self._active.context
+        """Send the outcome of the current attempt, and park the function if the next attempt may continue it."""
+        task = self._active.context.task
         if self._timer_at < math.inf:  # The timer would keep the workflow in memory.
             self._timer_at = math.inf
-            self._runner.loop.call_soon(partial(self._set_timer, None))
-        report = WorkflowReport(self._was_cached, None if self._was_cached else execution.replay_ms)
+            self._loop.call_soon(partial(self._set_timer, None))
+        report = WorkflowReport(self._was_cached, replay_ms=None if self._was_cached else self.execution.replay_ms)
         # The peer estimates how long a handler occupies a thread at a stretch. A workflow has none during its writes.
-        stretches = execution.driver.journal.writes + 1
-        ran_ms, cpu_ms = max(MIN_RAN_MS, self._busy_s * 1000 / stretches), self._cpu_s * 1000 / stretches
+        stretches = self.execution.driver.journal.writes + 1
+        ran_ms = max(MIN_RAN_MS, self._steps_s * 1000 / stretches)
+        cpu_ms = self._steps_cpu_s * 1000 / stretches
         message = AttemptFinished(self._active.slot, outcome, ran_ms, cpu_ms, workflow=report)
         if isinstance(outcome, Suspend) and outcome.is_cached:
             report.has_thread = self._has_thread
-            report.cached_bytes = execution.size_bytes + (THREAD_BYTES if report.has_thread else 0)
-            self._hosts.park(context.task, self)
-        self._runner.finish(message, batch=self._hosts.threads.has_queued)
-        if self._hosts.is_closed:
-            self._hosts.evict(context.task, self.fence)
+            report.cached_bytes = self.execution.size_bytes + (THREAD_BYTES if report.has_thread else 0)
+            self._hosts.park(task, self)
+        self._attempts.finish(message, batch=self._hosts.threads.has_queued)
+        if self._hosts.is_closed:  # `close` may have run between `may_cache` and `park`.
+            self._hosts.evict(task, self.fence)

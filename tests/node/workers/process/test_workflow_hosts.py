@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from quorate.node.system.clock import RunningClock
-from quorate.node.workers.pool.worker import LocalWorker
-from quorate.node.workers.process import runner, workflow_hosts
+from quorate.node.workers.pool.local_worker import LocalWorker
+from quorate.node.workers.process import monitor, workflow_hosts
 from quorate.node.workers.process.workflow_hosts import GARBAGE_BYTES, UNWIND_S, WorkflowHosts
 from tests.node.workers.harness import pool_harness
 
@@ -55,15 +55,15 @@ def test_idle_worker_collects_garbage_sooner_than_a_busy_one(
 async def test_worker_is_no_longer_idle_when_an_attempt_wakes_its_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
     checks: list[bool] = []
     monkeypatch.setattr(WorkflowHosts, "check", lambda _hosts, *, is_idle: checks.append(is_idle))
-    monkeypatch.setattr(runner, "HEARTBEAT_S", 0.01)
-    monkeypatch.setattr(runner, "IDLE_HEARTBEAT_S", 0.01)
+    monkeypatch.setattr(monitor, "HEARTBEAT_S", 0.01)
+    monkeypatch.setattr(monitor, "IDLE_HEARTBEAT_S", 0.01)
     async with pool_harness() as harness:
         await harness.wait_until(lambda: True in checks, "the worker is idle")
         (worker,) = harness.workers
         assert isinstance(worker, LocalWorker)
         assert worker._runner is not None
         resume = threading.Event()
-        monkeypatch.setattr(worker._runner.clock, "tick", tick := Mock(side_effect=lambda _wait_s: resume.wait()))
+        monkeypatch.setattr(worker._runner._clock, "tick", tick := Mock(side_effect=lambda _wait_s: resume.wait()))
         try:
             await harness.wait_until(lambda: tick.called, "the monitor sleeps")
             await harness.wait_until_started(harness.start_gated())

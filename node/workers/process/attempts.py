@@ -1,0 +1,162 @@
+"""The attempts that one worker holds, from their arrival until their outcome is sent.
+
+Invariants:
+- `finish` is the only way in which an attempt leaves, and it sends exactly one `AttemptFinished`.
+- The peer hears of an interruption before it happens. A worker process starts no attempt afterwards.
+"""
+
+import threading
+from collections.abc import Awaitable, Callable
+from typing import Any, NamedTuple
+
+import msgspec
+
+from quorate.node.disk.blobs import AttemptFiles
+from quorate.node.handlers.context import Context
+from quorate.node.workers.process.attribution import wait_forever
+from quorate.node.workers.process.channel import AttemptChannel
+from quorate.node.workers.process.event_loop import HandlerLoop
+from quorate.node.workers.process.peer_link import PeerLink
+from quorate.node.workers.protocol.messages import AttemptFinished, AttemptInterrupted
+from quorate.node.workers.protocol.shared_state import ABANDONED, NO_SLOT, ActivityKind, SharedState
+from quorate.scheduling.model.handler import Handler
+from quorate.scheduling.model.task import Failed, TaskError
+
+
+class WorkerMode(NamedTuple):
+    """How a worker is hosted, which decides how its handlers can be stopped."""
+
+    has_own_process: bool
+    """Whether the peer can kill and replace the worker. It cannot if the worker shares its process."""
+    isolated: bool
+    """Whether the worker runs one attempt at a time, and synchronous handlers on its main thread."""
+    may_interrupt: bool
+    """Whether the worker may raise `Interrupted` in a handler."""
+
+
+class ActiveAttempt(NamedTuple):
+    slot: int
+    handler: Handler
+    context: Context
+    channel: AttemptChannel
+
+
+class ActiveAttempts:
+    """The queued and running attempts of one worker. Any thread may use it."""
+
+    def __init__(
+        self,
+        mode: WorkerMode,
+        state: SharedState,
+        peer: PeerLink,
+        loop: HandlerLoop,
+        is_signalled: Callable[[], bool],
+        gevent: Any,
+    ) -> None:
+        """Create an empty set. `gevent` is that module if it has replaced the threads, and otherwise None."""
+        self.is_draining = False
+        """Whether the worker starts no more attempts, because an interruption may have damaged its state."""
+        self._mode = mode
+        self._state = state
+        self._peer = peer
+        self._loop = loop
+        self._is_signalled = is_signalled
+        self._gevent = gevent
+        self._by_slot: dict[int, ActiveAttempt] = {}
+        self._async_slots: set[int] = set()
+
+    def __len__(self) -> int:
+        return len(self._by_slot)
+
+    def __contains__(self, active: ActiveAttempt) -> bool:
+        """Return whether an attempt has yet to finish. If it has finished, another one may have its slot."""
+        return self._by_slot.get(active.slot) is active
+
+    @property
+    def async_count(self) -> int:
+        return len(self._async_slots)
+
+    def get(self, slot: int) -> ActiveAttempt | None:
+        return self._by_slot.get(slot)
+
+    def snapshot(self) -> list[ActiveAttempt]:
+        """Return the attempts in a list that other threads do not change."""
+        return list(self._by_slot.values())
+
+    def add(self, active: ActiveAttempt) -> None:
+        self._by_slot[active.slot] = active
+        if active.handler.is_async:
+            self._async_slots.add(active.slot)
+
+    def finish(self, message: AttemptFinished, *, batch: bool) -> None:
+        """Remove an attempt and send its outcome."""
+        self._peer.exit_if_forked()
+        message.signalled = self._is_signalled()
+        active = self._by_slot.pop(message.slot)
+        # A thread or asyncio task of the handler may keep the context. It no longer works for the attempt or its log.
+        active.channel.slot = NO_SLOT
+        active.context.recorder = None
+        active.channel.task = None
+        active.channel.workflow = None
+        if isinstance(files := active.context.blob_files, AttemptFiles):
+            files.close()
+        self._async_slots.discard(message.slot)
+        try:
+            self._peer.send(message, batch=batch)
+        except (msgspec.EncodeError, OverflowError, TypeError, UnicodeError) as error:
+            problem = TaskError("ResultNotSerializable", f"cannot send the attempt's outcome: {type(error).__name__}")
+            self._peer.send(AttemptFinished(message.slot, Failed(problem, retry_override="fail")), batch=batch)
+
+    def announce_interruption(self, active: ActiveAttempt) -> None:
+        """Tell the peer, once, that an attempt is about to be interrupted or is stuck."""
+        if not active.channel.is_announced and active in self:
+            active.channel.is_announced = True
+            self._peer.send(AttemptInterrupted(active.slot), batch=True)
+            self.is_draining = self._mode.has_own_process
+
+    # --- What the threads are executing ---
+
+    def is_abandoned(self, active: ActiveAttempt) -> bool:
+        """Return whether the peer has requeued an attempt, which must therefore execute no more code."""
+        return self._state.is_abandoned(active.slot)
+
+    def enter_call(self, active: ActiveAttempt) -> int:
+        """Record that the calling thread runs a synchronous handler or step. Return as `SharedState.enter` does."""
+        channel = active.channel
+        activity_id = self._state.enter(channel.slot, ActivityKind.CALL)
+        channel.thread = threading.get_ident()
+        channel.activity_id = activity_id
+        if self._gevent is not None:
+            channel.greenlet = self._gevent.getcurrent()
+        return activity_id
+
+    def enter_body(self, active: ActiveAttempt) -> int:
+        """Like `enter_call`, for the function of a workflow."""
+        channel = active.channel
+        activity_id = self._state.enter(channel.slot, ActivityKind.BODY)
+        # While a synchronous step runs, an interruption must find the step's greenlet and not the function's.
+        if self._gevent is not None and channel.thread is None and channel.slot != NO_SLOT:
+            channel.greenlet = self._gevent.getcurrent()
+        return activity_id
+
+    def end_step(self, active: ActiveAttempt) -> int:
+        """Record that a synchronous step has returned. Return the activity that its thread must still `leave`."""
+        self._peer.exit_if_forked()
+        active.channel.thread = None
+        return active.channel.activity_id
+
+    def leave(self, activity_id: int) -> None:
+        """Record that a thread has left the code for which it called `enter_call` or `enter_body`."""
+        self._state.leave(activity_id)
+
+    def run_on_loop(self, active: ActiveAttempt, awaitable: Awaitable[Any]) -> Any:
+        """Await the coroutine that a synchronous handler or step has returned.
+
+        The calling thread only waits meanwhile, so it does not count as executing the attempt.
+        """
+        self.leave(active.channel.activity_id)
+        try:
+            return self._loop.run(active.channel.adopt(awaitable))
+        finally:
+            if self.enter_call(active) == ABANDONED:
+                wait_forever()

@@ -1,0 +1,38 @@
+"""The two heartbeats from which the peer learns whether a worker is stalled, and in which way.
+
+Invariant: both stop while a thread holds the GIL. Only the main one stops while attempts wait for a blocked event loop.
+"""
+
+import math
+import time
+
+from quorate.node.workers.process.event_loop import HandlerLoop
+from quorate.node.workers.protocol.shared_state import SharedState
+
+BLOCKED_LOOP_S = 0.5
+"""The event loop counts as blocked if it has not run a heartbeat's callback within this time."""
+
+
+class Heartbeat:
+    def __init__(self, state: SharedState, loop: HandlerLoop) -> None:
+        self._state = state
+        self._loop = loop
+        self._pending_since = math.inf
+        """When the pending heartbeat was passed to the event loop, or infinity if none is pending."""
+
+    @property
+    def is_loop_blocked(self) -> bool:
+        return time.monotonic() - self._pending_since > BLOCKED_LOOP_S
+
+    def beat(self, *, through_loop: bool) -> None:
+        """Show that the worker is alive. With `through_loop`, the main heartbeat waits for the event loop."""
+        self._state.beat_from_thread()
+        if not through_loop:
+            self._state.beat()
+        elif self._pending_since == math.inf:
+            self._pending_since = time.monotonic()
+            self._loop.call_soon(self._beat_on_loop)
+
+    def _beat_on_loop(self) -> None:
+        self._pending_since = math.inf
+        self._state.beat()

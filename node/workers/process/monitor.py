@@ -1,0 +1,163 @@
+"""The thread that does a worker's periodic work: it beats, watches the lease, and times and interrupts handlers.
+
+Invariants:
+- An attempt learns of an expired lease from this host's clock, without a message from the peer.
+- A pause of the process counts against its lease, but against no grace period.
+- The monitor sends only batched messages. It must not wait for a frozen peer, because it watches that peer's lease.
+- An event loop that waits for the transfer of a large value does not count as blocked.
+"""
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from quorate.node.handlers.signals import LOST_GRACE_S
+from quorate.node.invocation.interruption import format_thread_stack
+from quorate.node.system.clock import RunningClock
+from quorate.node.workers.process.attempts import ActiveAttempts, WorkerMode
+from quorate.node.workers.process.event_loop import HandlerLoop
+from quorate.node.workers.process.heartbeat import Heartbeat
+from quorate.node.workers.process.peer_link import PeerLink
+from quorate.node.workers.process.step_watch import StepWatch
+from quorate.node.workers.process.stopper import AttemptStopper
+from quorate.node.workers.process.thread_pool import ThreadPool
+from quorate.node.workers.process.workflow_hosts import WorkflowHosts
+from quorate.node.workers.protocol.messages import LoopStack, ProgressUpdate, RetireWorker, ThreadRefused
+from quorate.node.workers.protocol.shared_state import ActivityKind, SharedState
+
+HEARTBEAT_S = 0.2
+IDLE_HEARTBEAT_S = 0.8
+"""The interval without attempts. An idle peer expects a heartbeat every second."""
+STOP_POLL_S = 0.02
+"""Interval between tries to interrupt a handler that was asked to stop."""
+LOOP_STACK_S = 0.4
+"""The stack of an asyncio task is sent with each heartbeat once it has blocked the event loop for this long."""
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class Monitor:
+    mode: WorkerMode
+    clock: RunningClock
+    state: SharedState
+    peer: PeerLink
+    attempts: ActiveAttempts
+    loop: HandlerLoop
+    threads: ThreadPool[Callable[[], None]]
+    workflows: WorkflowHosts
+    steps: StepWatch
+    stopper: AttemptStopper
+    heartbeat: Heartbeat
+    wake: threading.Event
+    """Makes the next round begin at once."""
+    find_retire_reason: Callable[[], str]
+    """Returns why the worker should be replaced, or ""."""
+
+    def __post_init__(self) -> None:
+        self._is_stopped = False
+        self._has_asked_to_retire = False
+        self._lease_lost_at = math.inf
+        """The time on `clock` at which the lease was first seen to have expired, or infinity while it is valid."""
+        self._is_quiet = False
+        """Whether no attempt has arrived since the previous round."""
+        self._is_idle = False
+        """Whether the monitor waits for `IDLE_HEARTBEAT_S`, so that a new attempt must wake it."""
+
+    def start(self) -> None:
+        threading.Thread(target=self._run, name="quorate-monitor", daemon=True).start()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self.wake.set()
+
+    def on_attempt_added(self) -> None:
+        self._is_quiet = False
+        if self._is_idle:
+            self.wake.set()
+
+    def _run(self) -> None:
+        while not self._is_stopped:
+            self.wake.clear()
+            self._retire_if_needed()
+            lease_remaining_s = self.state.lease_remaining_s()
+            self._send_progress(has_lease=lease_remaining_s > 0)
+            self._check_lease(has_lease=lease_remaining_s > 0)
+            self.stopper.interrupt_overdue()
+            self._check_steps()
+            self._retry_refused_threads()
+            self.workflows.check(is_idle=self._is_idle and self._is_quiet)  # An attempt may have just arrived.
+            self._check_loop()
+            is_transferring = self.loop.thread in self.peer.waiting_threads
+            self.heartbeat.beat(through_loop=self.attempts.async_count > 0 and not is_transferring)
+            self._sleep(lease_remaining_s)
+
+    def _retire_if_needed(self) -> None:
+        if not self._has_asked_to_retire and (reason := self.find_retire_reason()):
+            self._has_asked_to_retire = True
+            self.peer.send(RetireWorker(reason), batch=True)
+
+    def _send_progress(self, *, has_lease: bool) -> None:
+        """Send the latest progress of each attempt. Without a lease, drop it, because the peer may not be reading."""
+        for task, fence in list(self.peer.unsent_progress):
+            progress = self.peer.unsent_progress.pop((task, fence))
+            if has_lease:
+                self.peer.send(ProgressUpdate(task, fence, progress), batch=True)
+
+    def _check_lease(self, *, has_lease: bool) -> None:
+        """Tell the attempts of an expired lease. After `LOST_GRACE_S`, stop those that must not run without it."""
+        if has_lease:
+            self._lease_lost_at = math.inf
+            return
+        self._lease_lost_at = min(self._lease_lost_at, self.clock.now())
+        is_overdue = self.clock.now() - self._lease_lost_at >= LOST_GRACE_S
+        for active in self.attempts.snapshot():
+            if active.context.fence:  # An attempt without a fencing token started without a lease.
+                active.context.lost.set("lost")
+                if is_overdue and active.context.assignment.on_partition == "stop":
+                    self.stopper.stop(active, "lost")
+
+    def _check_steps(self) -> None:
+        self.steps.check()
+        if self.heartbeat.is_loop_blocked:
+            # The timers of workflows are callbacks on that loop, and would not fire.
+            for active in self.attempts.snapshot():
+                if (workflow := active.channel.workflow) is not None:
+                    workflow.wake_if_due()
+        if self.steps.has_stuck_step and self.mode.has_own_process:
+            self.stopper.give_up_stuck_steps()
+
+    def _retry_refused_threads(self) -> None:
+        """Start the threads that the host has refused. If it still refuses, free those of the cached workflows."""
+        has_threads = [self.loop.ensure_thread(), self.threads.ensure_thread(), self.workflows.threads.ensure_standby()]
+        if not all(has_threads):
+            self.workflows.on_thread_refused()
+            self.peer.send(ThreadRefused(), batch=True)
+
+    def _check_loop(self) -> None:
+        """Tell the peer where an asyncio task is blocking the event loop, so that it can name the place."""
+        now = time.monotonic()
+        for activity in self.state.activities():
+            if activity.kind != ActivityKind.LOOP:
+                continue
+            if activity.thread in self.peer.waiting_threads:
+                self.state.renew(activity)  # The task waits for a large value, so the peer must not blame it.
+            elif now - activity.since > LOOP_STACK_S and self.state.has_lease() and not self.mode.isolated:
+                self.peer.send(LoopStack(format_thread_stack(activity.thread)), batch=True)
+
+    def _sleep(self, lease_remaining_s: float) -> None:
+        """Wait until the next round is due, the lease expires or the monitor is woken."""
+        interval_s = self._choose_interval_s()
+        self.clock.tick(interval_s)
+        if not self._is_stopped:
+            self.wake.wait(lease_remaining_s if 0 < lease_remaining_s < interval_s else interval_s)
+
+    def _choose_interval_s(self) -> float:
+        # `_is_idle` is set before the attempts are read, so a new attempt either wakes the monitor or is seen here.
+        self._is_idle = self._is_quiet
+        self._is_quiet = True
+        if self.attempts or self.stopper.has_pending:
+            self._is_idle = False
+        if self._is_idle:
+            return IDLE_HEARTBEAT_S
+        return STOP_POLL_S if self.stopper.has_pending or self.steps.is_urgent else HEARTBEAT_S

@@ -1,0 +1,133 @@
+"""Stop the attempts of a worker: report the stack, set the cancellation signal, and later raise `Interrupted`.
+
+`step_watch` does the same for a single step of a workflow.
+
+Invariant: the stack of a handler is sent to the peer before the handler learns that it must stop.
+"""
+
+import asyncio
+import threading
+from dataclasses import dataclass, field
+from functools import partial
+from types import FrameType
+from typing import Any
+
+from quorate.node.handlers.context import Context
+from quorate.node.invocation.interruption import (
+    Interruption,
+    add_awaiting_frames,
+    find_child_frames,
+    find_threads,
+    format_stack,
+    grace_s,
+)
+from quorate.node.system.clock import RunningClock
+from quorate.node.workers.process.attempts import ActiveAttempt, ActiveAttempts, WorkerMode
+from quorate.node.workers.process.channel import AttemptChannel
+from quorate.node.workers.process.event_loop import HandlerLoop
+from quorate.node.workers.process.heartbeat import Heartbeat
+from quorate.node.workers.process.peer_link import PeerLink
+from quorate.node.workers.protocol.messages import STUCK_STEP, AttemptStack
+from quorate.node.workers.protocol.shared_state import SharedState
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class AttemptStopper:
+    mode: WorkerMode
+    clock: RunningClock
+    state: SharedState
+    peer: PeerLink
+    attempts: ActiveAttempts
+    loop: HandlerLoop
+    heartbeat: Heartbeat
+    blocked_threads: set[int]
+    """`WorkflowHosts.blocked_threads`."""
+    wake_monitor: threading.Event
+    """Makes the monitor call `interrupt_overdue`."""
+    _pending: dict[int, ActiveAttempt] = field(default_factory=dict, init=False)
+    """The attempts that are still to be interrupted, by slot."""
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether an attempt was asked to stop, and is still to be interrupted."""
+        return bool(self._pending)
+
+    def stop(self, active: ActiveAttempt, reason: str) -> None:
+        """Report where a handler is, signal it, and let the monitor interrupt it later."""
+        if active.channel.stopped_at:
+            return
+        active.channel.stopped_at = self.clock.now()
+        frames = self._find_executing_frames(active)
+        # An attempt that waits for a blocked loop is not at fault, so the peer waits for it or for the worker's end.
+        is_waiting_for_loop = active.handler.is_async and not frames and self.heartbeat.is_loop_blocked
+        frames = add_awaiting_frames(_find_handler_task(active.channel), frames)
+        if self.state.started_at(active.slot) and not is_waiting_for_loop:
+            self.peer.send(AttemptStack(active.slot, reason, format_stack(frames)), batch=True)
+        active.context.cancelled.set(reason)
+        if self.mode.may_interrupt:
+            self._pending[active.slot] = active
+            self.wake_monitor.set()
+
+    def give_up_stuck_steps(self) -> None:
+        """Let the peer kill this worker if nothing but stuck steps would be lost. Until then, their workflows go on."""
+        running = [
+            active
+            for active in self.attempts.snapshot()
+            if not active.channel.stopped_at and not self.attempts.is_abandoned(active)
+        ]
+        workflows = [active.channel.workflow for active in running]
+        if all(workflow is not None and workflow.execution.has_only_stuck_steps for workflow in workflows):
+            for active in running:
+                self.stop(active, STUCK_STEP)
+
+    def _find_executing_frames(self, active: ActiveAttempt) -> list[FrameType]:
+        """Return the frames in which a thread is executing the handler, or else one of its steps."""
+        frames = self._find_frames(active.context, active.channel)
+        if (workflow := active.channel.workflow) is not None:
+            for step in workflow.execution.list_steps():
+                frames = frames or self._find_frames(step.context, active.channel)
+        return frames
+
+    def _find_frames(self, context: Context, channel: AttemptChannel) -> list[FrameType]:
+        """Return the frames of a handler or step in its own thread, or else in another thread or in a child task."""
+        frames_by_thread = find_threads(context, channel.greenlet, self.blocked_threads)
+        own_thread = channel.thread or self.loop.thread or 0
+        frames = frames_by_thread.get(own_thread) or next(iter(frames_by_thread.values()), [])
+        return frames or find_child_frames(context, self.loop.thread)
+
+    # --- Interruption ---
+
+    def interrupt_overdue(self) -> None:
+        """Try to interrupt each handler that has had its time to stop by itself. A try may miss, so this is polled."""
+        now = self.clock.now()
+        for slot, active in list(self._pending.items()):
+            notifier = active.context.notifier
+            if active not in self.attempts or (active.channel.is_announced and notifier.is_interrupted):
+                if self._pending.get(slot) is active:  # Another thread may have stopped the slot's next attempt.
+                    del self._pending[slot]
+            elif now - active.channel.stopped_at >= grace_s(active.context) and not notifier.is_interrupted:
+                self._interrupt(active)
+
+    def _interrupt(self, active: ActiveAttempt) -> None:
+        channel = active.channel
+        if channel.interruption is None:
+            announce = partial(self.attempts.announce_interruption, active)
+            channel.interruption = Interruption(active.context, announce, channel.greenlet)
+        channel.interruption.try_from_outside(signals_main_thread=self.mode.isolated, ignored=self.blocked_threads)
+        if self.heartbeat.is_loop_blocked:
+            channel.interruption.try_child_task(self.loop.thread)
+
+    def on_interrupt_signal(self, frame: FrameType | None) -> None:
+        """Raise `Interrupted` on the main thread of an isolated worker, if it is due."""
+        for active in self.attempts.snapshot():
+            for interruption in (active.channel.interruption, *active.channel.step_interruptions.copy().values()):
+                if interruption is not None and not self.peer.is_forked:
+                    interruption.raise_in(frame)
+
+
+def _find_handler_task(channel: AttemptChannel) -> "asyncio.Task[Any] | None":
+    """Return the asyncio task whose `await` keeps an attempt from ending, if there is one."""
+    workflow = channel.workflow
+    if workflow is not None and channel.thread is None:
+        return workflow.find_busy_task()
+    return channel.task
