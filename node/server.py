@@ -291,7 +291,7 @@ class Node:
         self._surviving_handlers = SurvivingHandlers(self.me.data)
         self.pool.is_still_running = self._surviving_handlers.is_running
         self.pool.manifest_listener = self._advertise_handlers
-        self.pool.find_next_schedule_s = self._find_next_schedule_s
+        self.pool.supervisor.find_next_schedule_s = self._find_next_schedule_s
         self._advertise_handlers()
         self._update_slots()
         self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
@@ -394,7 +394,7 @@ class Node:
             raise self._failure.result()
 
     def _advertise_handlers(self) -> None:
-        manifest = self.pool.manifest
+        manifest = self.pool.supervisor.manifest
         if not manifest.traits:
             return  # No worker has started. Advertising no handlers would delete the schedules that they declare.
         self._declarations.clear()

@@ -22,15 +22,14 @@ import structlog
 
 from quorate.node.system.clock import RunningClock
 from quorate.node.workers.pool.culprits import (
-    GIL_MEASUREMENT_S,
-    GilHold,
     describe_location,
     find_crashed,
     find_jobs,
     read_stack,
 )
+from quorate.node.workers.pool.health import DELAYED_AFTER_S, STALL_S, GilHold
 from quorate.node.workers.pool.supervisor import WorkerSupervisor
-from quorate.node.workers.pool.worker import DELAYED_AFTER_S, STALL_S, Worker, WorkerJob
+from quorate.node.workers.pool.worker import Worker, WorkerJob
 from quorate.node.workers.protocol.shared_state import Activity
 from quorate.scheduling.model.task import Returned
 
@@ -41,6 +40,8 @@ An attempt that was delayed for longer is requeued at that point.
 """
 AT_REST_S = 0.25
 """An attempt is abandoned when it has not executed for this long, so that an outcome that it has sent arrives first."""
+GIL_MEASUREMENT_S = 0.25
+"""How long the threads of a silent worker are watched, at least, to find the one that holds the GIL."""
 DUMP_S = 0.15
 """The time that a worker has to write its stacks."""
 
@@ -87,9 +88,9 @@ class Containment:
         holders = find_jobs(worker, hold.find_holders(now))
         for job in worker.running_jobs:
             if list(holders) != [job] and worker.has_neighbours:
-                job.delayed_s = max(job.delayed_s, min(worker.threads_silent_s, now - job.started_at))
+                job.delayed_s = max(job.delayed_s, min(worker.heartbeat.threads_silent_s, now - job.started_at))
         is_timed_out = any(job.cancelled == "timeout" for job in holders)
-        if not is_timed_out and not self._is_overdue(worker, worker.silent_s, now):
+        if not is_timed_out and not self._is_overdue(worker, worker.heartbeat.silent_s, now):
             return
         if worker.dumped_at < hold.began_at:
             worker.dump_stacks(now)
@@ -105,7 +106,7 @@ class Containment:
 
     def _check_loop(self, worker: Worker, now: float) -> None:
         watch = worker.watch
-        blocked_s = max(watch.loop_blocked_s, worker.silent_s)
+        blocked_s = max(watch.loop_blocked_s, worker.heartbeat.silent_s)
         if blocked_s < STALL_S or worker.evacuation_reason or not self._is_overdue(worker, blocked_s, now):
             return
         # A task that has only just begun is not the cause. That may be a callback, or many tasks that each take long.
@@ -147,7 +148,7 @@ def _record_delays(worker: Worker, now: float, elapsed_s: float) -> None:
     """Credit the attempts that wait for a stalled event loop with the time. `_check_gil` credits the others."""
     watch = worker.watch
     # Shorter pauses are ordinary work. A longer one counts from its beginning.
-    stalled_s = max(watch.loop_blocked_s, worker.silent_s)
+    stalled_s = max(watch.loop_blocked_s, worker.heartbeat.silent_s)
     delay_s = elapsed_s if watch.is_delaying else stalled_s
     watch.is_delaying = stalled_s >= DELAYED_AFTER_S
     if not watch.is_delaying or not worker.has_neighbours:

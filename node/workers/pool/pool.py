@@ -38,16 +38,17 @@ from quorate.consensus.protocol.handler_rpc import (
 from quorate.consensus.protocol.ports import ISOLATED_TASK
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.handlers.effects import verify_child_effects, verify_child_request
-from quorate.node.handlers.registry import HandlerManifest, HandlerSources, HandlerTraits
+from quorate.node.handlers.registry import HandlerSources, HandlerTraits
 from quorate.node.invocation.interruption import CLEANUP_S, join_stack, timeout_error
 from quorate.node.system.clock import RunningClock
 from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.pool.containment import MAX_EXTENSION_S, Containment, blame_for_exit, requeue_lost
 from quorate.node.workers.pool.culprits import describe_location
+from quorate.node.workers.pool.health import SATURATED_CPU, STALL_S
 from quorate.node.workers.pool.local_worker import RegistryLoader
 from quorate.node.workers.pool.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
-from quorate.node.workers.pool.worker import SATURATED_CPU, STALL_S, Worker, WorkerJob
+from quorate.node.workers.pool.worker import Worker, WorkerJob
 from quorate.node.workers.pool.workflow_cache import CachedWorkflows
 from quorate.node.workers.protocol.messages import (
     DELIVERIES_MAX,
@@ -63,6 +64,7 @@ from quorate.node.workers.protocol.messages import (
     LogGrown,
     ProgressUpdate,
     SignalAttempt,
+    ThreadRefused,
     WorkerSettings,
 )
 from quorate.scheduling.model.hooks import OutboxDelivery
@@ -162,9 +164,6 @@ class WorkerPool:
     """Imports handlers to run in threads of this process. Only those with `isolation="process"` then use processes."""
 
     def __post_init__(self) -> None:
-        self.manifest = HandlerManifest()
-        """The handlers of the newest worker. It is empty until a worker has started."""
-        self.is_stopping = False
         self.peer_problem = ""
         """A reason other than its workers why the peer must not start attempts."""
         self.max_jobs = self.settings.max_threads + self.settings.max_async + 2 * MAX_PREFETCH
@@ -177,13 +176,13 @@ class WorkerPool:
         """Called when a worker has created or extended the log of an attempt."""
         self.activity_listener: Callable[[], None] = lambda: None
         """Called when the pool stops being idle."""
-        self.find_next_schedule_s: Callable[[], float] = lambda: math.inf
-        """Returns the seconds until a schedule of the cluster is next due."""
         self.is_still_running: Callable[[TaskId], bool] = lambda _task: False
         """Returns whether a task's handler has outlived an earlier peer, so that its next attempt must wait."""
         self.clock = RunningClock()
         """Measures the time that handlers and workers have to stop."""
-        self.supervisor = WorkerSupervisor(self)
+        self.supervisor = WorkerSupervisor(
+            self.sources, self.settings, self.load_local, self.clock, self, self.needs_shared_worker
+        )
         self._containment = Containment(self.supervisor, self.clock, self.settings.unresponsive_s, self.on_attempt_lost)
         self.workflows = CachedWorkflows(self.settings)
         self._loop = asyncio.get_running_loop()
@@ -214,7 +213,7 @@ class WorkerPool:
     # --- The interface that the peer uses ---
 
     def start(self, attempt: Attempt) -> None:
-        traits = self.manifest.find(attempt.handler, attempt.version)
+        traits = self.supervisor.manifest.find(attempt.handler, attempt.version)
         if traits is None or self._unavailable_reason():
             self._loop.call_soon(self.on_done, attempt.task, attempt.fence, self._reject(attempt, traits))
             return
@@ -235,7 +234,7 @@ class WorkerPool:
     def _reject(self, attempt: Attempt, traits: HandlerTraits | None) -> AttemptOutcome:
         if traits is not None:
             return Returned(self._unavailable_reason(), has_started=False)
-        if self.manifest.find(attempt.handler) is not None:
+        if self.supervisor.manifest.find(attempt.handler) is not None:
             # The cluster may have an outdated list of this peer's handler versions.
             return Returned(f"this peer has no version {attempt.version} of {attempt.handler}", has_started=False)
         message = f"this peer has no handler {attempt.handler!r}; see `modules` in its cluster file"
@@ -287,14 +286,14 @@ class WorkerPool:
         """The total number of attempts that the pool should hold, running or queued."""
         if self._unavailable_reason():
             return 0
-        async_slots = self.settings.max_async if self.manifest.has_async else 0
+        async_slots = self.settings.max_async if self.supervisor.manifest.has_async else 0
         return self.settings.max_threads + self._prefetch(self._overall) + async_slots
 
     def slots_for(self, handler: str) -> int:
         """Return how many attempts the pool may hold in total if the next one has this handler."""
         if self._unavailable_reason() or handler in self._awaiting_start:
             return 0
-        traits = self.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
+        traits = self.supervisor.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
         if traits.isolated and self.supervisor.isolation_problem:
             return 0
         if traits.is_async and not traits.isolated:
@@ -329,7 +328,7 @@ class WorkerPool:
         return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))
 
     def _unavailable_reason(self) -> str:
-        if self.is_stopping:
+        if self.supervisor.is_stopping:
             return "draining"
         if len(self._jobs) >= self.max_jobs:
             return "full"
@@ -457,19 +456,18 @@ class WorkerPool:
     # --- Events from the supervisor ---
 
     def on_workers_changed(self) -> None:
-        if self._check_interval_s == IDLE_INTERVAL_S and not self.is_stopping and not self.is_idle:
+        if self._check_interval_s == IDLE_INTERVAL_S and not self.supervisor.is_stopping and not self.is_idle:
             self._schedule_check()
         self._dispatch()
 
     def on_worker_ready(self) -> None:
         self._awaiting_start.clear()
 
-    def on_manifest(self, manifest: HandlerManifest) -> None:
-        self.manifest = manifest
+    def on_manifest_changed(self) -> None:
         self._estimates.clear()
         self.manifest_listener()
 
-    def on_finished(self, worker: Worker, message: AttemptFinished) -> None:
+    def _on_finished(self, worker: Worker, message: AttemptFinished) -> None:
         job = worker.release_slot(message.slot)
         if job is None:
             return
@@ -490,7 +488,7 @@ class WorkerPool:
                 outcome = self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
         if job.cancelled or not (message.signalled and isinstance(outcome, Failed)):
             self._report(job, outcome)
-        elif self.is_stopping:
+        elif self.supervisor.is_stopping:
             self._report(job, Returned("draining"))
         else:
             # If the peer begins to stop in the meantime, `drain` requeues the attempt.
@@ -504,7 +502,7 @@ class WorkerPool:
 
     def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
         handler = job.attempt.handler
-        if not worker.saturated and cpu_ms < SATURATED_CPU * ran_ms:
+        if not worker.cpu.is_saturated and cpu_ms < SATURATED_CPU * ran_ms:
             # The attempt spent most of its time waiting, and not for the GIL, so the handler can share a core.
             cpu_ms = 0.0
             if job.may_need_core:
@@ -547,8 +545,12 @@ class WorkerPool:
             job.progress_at = at
             self._jobs[key] = self._jobs.pop(key)
 
-    def on_attempt_message(self, worker: Worker, message: FromWorker) -> None:
+    def on_message(self, worker: Worker, message: FromWorker) -> None:
         match message:
+            case AttemptFinished():
+                self._on_finished(worker, message)
+            case ThreadRefused():
+                self.workflows.on_thread_refused(worker)
             case HandlerRequest():
                 self._on_request(worker, message)
             case LogGrown(log_id, size_bytes):
@@ -568,7 +570,7 @@ class WorkerPool:
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         self.workflows.on_worker_lost(worker)
-        if not self.is_stopping and not worker.has_lost_server:
+        if not self.supervisor.is_stopping and not worker.has_lost_server:
             blame_for_exit(worker)
         self._release_stopping(worker)
         for job in list(worker.jobs.values()):
@@ -583,7 +585,7 @@ class WorkerPool:
         job.worker.detach(job)
         if job.cancelled == "timeout" and not job.was_cut_short and (job.isolated or not job.attempt.fence):
             self._report(job, self._end_at_timeout(job))
-        elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.is_stopping:
+        elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.supervisor.is_stopping:
             self._report(job, Returned(job.stop_reason if is_stopped else "draining"))
         elif is_at_fault:
             error = TaskError("ProcessDied", reason + describe_location(job.fault_stack), traceback=job.fault_stack)
@@ -606,7 +608,7 @@ class WorkerPool:
     def _report(self, job: WorkerJob, outcome: AttemptOutcome) -> None:
         self._forget(job)
         self.on_done(job.attempt.task, job.attempt.fence, outcome)
-        if self.is_stopping:
+        if self.supervisor.is_stopping:
             self._reported.set()
 
     def _forget(self, job: WorkerJob) -> None:
@@ -641,10 +643,12 @@ class WorkerPool:
         self._schedule_dispatch()
 
     def _send_failures(self) -> None:
-        if self.problem or self.is_stopping:
+        if self.problem or self.supervisor.is_stopping:
             self._log_failures_here()
         # A silent worker may be stuck, and would then lose the messages. It may also be idle, and will then beat soon.
-        workers = [worker for worker in self.supervisor.serving(isolated=False) if worker.silent_s < STALL_S / 2]
+        workers = [
+            worker for worker in self.supervisor.serving(isolated=False) if worker.heartbeat.silent_s < STALL_S / 2
+        ]
         while workers and self._failures:
             workers[0].send(self._failures.popleft())
 
@@ -657,7 +661,7 @@ class WorkerPool:
 
     def report_outbox_delivery(self, delivery: OutboxDelivery) -> None:
         """Have a shared worker run the `on_outbox_delivery` hooks, as soon as one is available."""
-        if not self.manifest.has_outbox_hooks:
+        if not self.supervisor.manifest.has_outbox_hooks:
             return
         if len(self._deliveries) == DELIVERIES_MAX:
             log.warning("outbox_hook_skipped", task=self._deliveries[0].task, hint="no worker is available to run it")
@@ -666,9 +670,8 @@ class WorkerPool:
 
     # --- Periodic checks ---
 
-    @property
     def needs_shared_worker(self) -> bool:
-        """Whether an attempt or a message needs a shared worker."""
+        """Return whether an attempt or a message needs a shared worker."""
         return bool(self._failures or self._deliveries) or any(not job.isolated for job in self._jobs.values())
 
     @property
@@ -676,7 +679,10 @@ class WorkerPool:
         """Whether there is no attempt, and every worker is healthy."""
         if self._jobs or self.problem or self.supervisor.isolation_problem:
             return False
-        return all(worker.serving and not worker.silent_s and not worker.stopping for worker in self.supervisor.workers)
+        return all(
+            worker.serving and not worker.heartbeat.silent_s and not worker.stopping
+            for worker in self.supervisor.workers
+        )
 
     def _schedule_check(self) -> None:
         if self._check_timer is not None:
@@ -734,7 +740,7 @@ class WorkerPool:
                     self._stop_without_answer(worker, job, now)
             elif job.is_due(now, min(job.delayed_s, MAX_EXTENSION_S)):
                 self._stop_at_timeout(worker, job)
-            elif job.may_need_core and not worker.saturated and started_at <= worker.cpu_window[0]:
+            elif job.may_need_core and not worker.cpu.is_saturated and started_at <= worker.cpu.measured_from:
                 # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
                 job.may_need_core = False
                 worker.core_jobs -= 1
@@ -770,7 +776,7 @@ class WorkerPool:
         Attempts that have not started are returned immediately. Running attempts may finish for `grace_s` seconds and
         are then cancelled. The workers of any that still do not stop are killed.
         """
-        self.is_stopping = True
+        self.supervisor.begin_shutdown()
         self._return_waiting(self._jobs.values(), "draining")
         await wait_until(self._reported, self._is_drained, grace_s)
         for job in self._jobs.values():
@@ -790,7 +796,7 @@ class WorkerPool:
 
     async def close(self, timeout_s: float) -> None:
         """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
-        self.is_stopping = True
+        self.supervisor.begin_shutdown()
         self._log_failures_here()
         if self._check_timer is not None:
             self._check_timer.cancel()
@@ -808,7 +814,7 @@ def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worke
     """
     candidates = [worker for worker in workers if worker.has_room and not worker.retired]
     if len(candidates) > 1:
-        candidates.sort(key=lambda worker: (worker.core_jobs, len(worker.jobs) if worker.saturated else 0))
+        candidates.sort(key=lambda worker: (worker.core_jobs, len(worker.jobs) if worker.cpu.is_saturated else 0))
     if not candidates or (wants_own_core and candidates[0].core_jobs):
         return None
     return candidates[0]

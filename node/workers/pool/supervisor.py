@@ -16,19 +16,21 @@ Invariants:
 
 import asyncio
 import contextlib
+import math
 import sys
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import structlog
 
-from quorate.node.handlers.registry import HandlerModuleError
+from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerSources
+from quorate.node.system.clock import RunningClock
 from quorate.node.system.fork_safety import FORK_ADVICE, FORK_PROBLEM, supports_forks
 from quorate.node.system.host import is_process_stopped, process_memory_bytes
 from quorate.node.system.import_path import pin_import_entry
 from quorate.node.workers.pool.culprits import read_stack
-from quorate.node.workers.pool.local_worker import LocalWorker
+from quorate.node.workers.pool.local_worker import LocalWorker, RegistryLoader
 from quorate.node.workers.pool.processes import ForkServer, ProcessWorker, spawn_interpreter
 from quorate.node.workers.pool.worker import Worker, WorkerJob
 from quorate.node.workers.protocol.messages import (
@@ -47,11 +49,9 @@ from quorate.node.workers.protocol.messages import (
     ThreadRefused,
     WorkerFailed,
     WorkerReady,
+    WorkerSettings,
     WorkerStarting,
 )
-
-if TYPE_CHECKING:
-    from quorate.node.workers.pool.pool import WorkerPool
 
 OVERLOAD_S = 0.15
 """How long the shared workers must be CPU-bound before another is added. Less may be a burst of short tasks."""
@@ -83,16 +83,56 @@ Stopping an idle worker is not a restart.
 log = structlog.get_logger("quorate.workers")
 
 
+class SupervisorListener(Protocol):
+    """Receives the events that concern attempts. `WorkerPool` implements it."""
+
+    def on_message(self, worker: Worker, message: FromWorker) -> None:
+        """Handle a message about an attempt or a cached workflow."""
+
+    def on_worker_ready(self) -> None:
+        """Called when a worker has started."""
+
+    def on_manifest_changed(self) -> None:
+        """Called when the first worker has started, and when a later one has different handlers."""
+
+    def on_worker_lost(self, worker: Worker, description: str) -> None:
+        """Called when a worker has ended. `description` continues the sentence "the worker process"."""
+
+    def on_workers_changed(self) -> None:
+        """Called after each batch of events, any of which may have made room for an attempt."""
+
+
 class WorkerSupervisor:
-    def __init__(self, pool: "WorkerPool") -> None:
+    """Owns the list of workers, and is the only one to add or remove one."""
+
+    def __init__(
+        self,
+        sources: HandlerSources,
+        settings: WorkerSettings,
+        load_local: RegistryLoader | None,
+        clock: RunningClock,
+        listener: SupervisorListener,
+        needs_shared_worker: Callable[[], bool],
+    ) -> None:
+        """Create a supervisor without workers. With `load_local`, the shared worker runs in this process."""
         self.workers: list[Worker] = []
+        self.manifest = HandlerManifest()
+        """The handlers of the newest worker. It is empty until a worker has started."""
         self.restarts = dict.fromkeys(RESTART_REASONS, 0)
         """The number of workers that had to be replaced since the peer started, by reason."""
-        self._pool = pool
-        self._clock = pool.clock
-        self._settings = pool.settings
-        self._max_shared = pool.settings.max_processes if pool.load_local is None else 1
-        self._may_fork = pool.settings.start_method == "fork" and supports_forks()
+        self.is_stopping = False
+        """Whether the peer is shutting down. No worker is started then, and no exit counts as a fault."""
+        self.find_next_schedule_s: Callable[[], float] = lambda: math.inf
+        """Returns the seconds until a schedule of the cluster is next due."""
+        self._sources = sources
+        self._settings = settings
+        self._load_local = load_local
+        self._clock = clock
+        self._listener = listener
+        self._needs_shared_worker = needs_shared_worker
+        self._max_shared = settings.max_processes if load_local is None else 1
+        """The most shared workers that are started for the sake of throughput."""
+        self._may_fork = settings.start_method == "fork" and supports_forks()
         self._server: ForkServer | None = None
         """While it is set, all worker processes are its forks."""
         self._has_isolated_tasks = False
@@ -129,6 +169,9 @@ class WorkerSupervisor:
     async def wait_for_first_start(self, wait_s: float | None) -> None:
         """Wait until the first worker has started or failed, but at most `wait_s`."""
         await wait_until(self._first_result, self._first_result.is_set, wait_s)
+
+    def begin_shutdown(self) -> None:
+        self.is_stopping = True
 
     async def stop(self, timeout_s: float) -> None:
         """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`."""
@@ -212,7 +255,7 @@ class WorkerSupervisor:
 
     @property
     def _spare_shared(self) -> int:
-        limit = self._max_shared + (NAMESPACE_WORKERS if self._pool.load_local is None else 0)
+        limit = self._max_shared + (NAMESPACE_WORKERS if self._load_local is None else 0)
         return limit - len(self.serving(isolated=False))
 
     def select_shared(self, job: WorkerJob, serving: list[Worker]) -> list[Worker]:
@@ -256,7 +299,7 @@ class WorkerSupervisor:
         """Start the workers that the peer keeps ready."""
         if self._keeps_isolated and all(worker.retired or not worker.isolated for worker in self.workers):
             self._start_worker(isolated=True)
-        if self._is_resting and not (self._pool.needs_shared_worker or self.problem or self._are_start_hooks_due):
+        if self._is_resting and not (self._needs_shared_worker() or self.problem or self._are_start_hooks_due):
             return
         if not self.serving(isolated=False) and not self._count_starting(isolated=False):
             self._start_worker(isolated=False)
@@ -269,19 +312,19 @@ class WorkerSupervisor:
     @property
     def _are_start_hooks_due(self) -> bool:
         has_rested = not self._keeps_isolated and time.monotonic() - self._served_at >= REST_S
-        return has_rested and self._pool.manifest.has_start_hooks
+        return has_rested and self.manifest.has_start_hooks
 
     def _add_shared(self, elapsed_s: float, waiting: int) -> None:
         """Add shared workers if all have been CPU-bound for `OVERLOAD_S`, and have attempts to share."""
         serving = self.serving(isolated=False)
         # An idle worker that is reserved for another namespace cannot relieve the busiest one.
-        busiest = max(serving, key=lambda worker: (worker.saturated, len(worker.jobs)), default=None)
+        busiest = max(serving, key=lambda worker: (worker.cpu.is_saturated, len(worker.jobs)), default=None)
         if busiest is not None and (job := next(iter(busiest.jobs.values()), None)) is not None:
             serving = [worker for worker in serving if worker is busiest or worker.suits(job)]
         excess = waiting + sum([max(0, len(worker.jobs) - 1) for worker in serving])
         wanted = min(excess, len(serving), self._max_shared - len(serving), self._spare_shared)
         wanted -= self._count_starting(isolated=False)
-        if wanted <= 0 or not all(worker.saturated for worker in serving):
+        if wanted <= 0 or not all(worker.cpu.is_saturated for worker in serving):
             self._overloaded_s = max(0.0, self._overloaded_s - elapsed_s)  # A brief pause does not restart the wait.
             return
         self._overloaded_s += elapsed_s
@@ -294,18 +337,18 @@ class WorkerSupervisor:
         return sum([not each.ready and each.isolated == isolated and not each.for_suspects for each in self.workers])
 
     def _start_worker(self, *, isolated: bool, for_suspects: bool = False) -> None:
-        if self._pool.is_stopping or time.monotonic() < self._restart_at:
+        if self.is_stopping or time.monotonic() < self._restart_at:
             return
         if self._count_startable(isolated=isolated) <= 0:
             return
         worker: Worker
-        if self._pool.load_local is not None and not isolated:
-            worker = LocalWorker(self._pool.load_local, self._settings, self)
+        if self._load_local is not None and not isolated:
+            worker = LocalWorker(self._load_local, self._settings, self)
         elif self._is_server_starting:
             return
         else:
             import_path = [pin_import_entry(str(entry)) for entry in sys.path]
-            init = InitWorker(import_path, self._pool.sources, self._settings, isolated, self._may_fork)
+            init = InitWorker(import_path, self._sources, self._settings, isolated, self._may_fork)
             try:
                 worker = ProcessWorker(init, spawn_interpreter if self._server is None else self._server.fork, self)
             except OSError as error:
@@ -348,8 +391,8 @@ class WorkerSupervisor:
         for worker in self._processes:
             worker.has_lost_server = True
             worker.kill(f"the fork server {description}")
-        if not self._pool.is_stopping:
-            self._on_start_failed(f"the fork server {description}", isolated=self._pool.load_local is not None)
+        if not self.is_stopping:
+            self._on_start_failed(f"the fork server {description}", isolated=self._load_local is not None)
 
     # --- Health ---
 
@@ -386,11 +429,11 @@ class WorkerSupervisor:
 
     def _may_rest(self, last: Worker) -> bool:
         """Return whether the peer can do without its last shared worker."""
-        if self._pool.needs_shared_worker:
+        if self._needs_shared_worker():
             return False
         if self._keeps_isolated:
             return not last.assigned_count  # If all tasks are isolated, it would only use memory.
-        return self._settings.stops_last_worker and self._pool.find_next_schedule_s() > SCHEDULE_SOON_S
+        return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
         worker.sample_start(elapsed_s)
@@ -411,20 +454,21 @@ class WorkerSupervisor:
         worker.kill("it failed to start")
 
     def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
-        worker.sample(now, elapsed_s)
+        worker.heartbeat.sample(elapsed_s)
+        worker.cpu.sample(worker.pid, now)
         self._check_memory(worker)
         if stuck := [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_at]:
             self.drain(worker, reason := f"the handler of task {stuck[0].attempt.task} did not stop")
             if not worker.jobs and len(stuck) == len(worker.stopping):
                 self.kill(worker, reason)
         if self._is_unresponsive(worker):
-            self.kill(worker, f"it did not respond for {worker.silent_s:.0f} s")
+            self.kill(worker, f"it did not respond for {worker.heartbeat.silent_s:.0f} s")
         elif worker.retired and not (worker.jobs or worker.stopping or worker.has_victims):
             worker.stop(self._clock.now() + STOP_TIMEOUT_S)
 
     def _is_unresponsive(self, worker: Worker) -> bool:
         """Return whether the worker is silent although no attempt can be at fault. `Containment` judges the others."""
-        if worker.silent_s < self._settings.unresponsive_s:
+        if worker.heartbeat.silent_s < self._settings.unresponsive_s:
             return False
         return not worker.running_jobs or (worker.isolated and bool(worker.stopping)) or is_process_stopped(worker.pid)
 
@@ -480,24 +524,22 @@ class WorkerSupervisor:
             if not isinstance(
                 message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused, LoopStack)
             ):
-                worker.silent_s = 0.0
+                worker.heartbeat.on_response()
             match message:
                 case AttemptFinished():
                     # Workers can run attempts, so the delay between failed starts begins anew.
                     self._restart_delay_s = self._restart_delay_s if self._start_problem else 0.0
-                    self._pool.on_finished(worker, message)
+                    self._listener.on_message(worker, message)
                 case _ if not worker.ready:
                     self._on_startup_message(worker, message)
                 case RetireWorker(reason) if worker.is_process:
                     self.retire(worker, reason)
                 case LoopStack(stack):
                     worker.watch.loop_stack = stack
-                case ThreadRefused():
-                    self._pool.workflows.on_thread_refused(worker)
                 case _:
-                    self._pool.on_attempt_message(worker, message)
+                    self._listener.on_message(worker, message)
         self._check_memory(worker)
-        self._pool.on_workers_changed()
+        self._listener.on_workers_changed()
 
     def _on_startup_message(self, worker: Worker, message: FromWorker) -> None:
         match message:
@@ -526,14 +568,15 @@ class WorkerSupervisor:
         self._is_resting &= worker.isolated or worker.for_suspects
         self._served_at = self._served_at if worker.isolated else worker.active_at
         self._first_result.set()
-        self._pool.on_worker_ready()
-        if worker.isolated and self._pool.load_local is not None:
+        self._listener.on_worker_ready()
+        if worker.isolated and self._load_local is not None:
             return  # This worker has only the handlers that cannot run in the application's process.
-        if message.manifest != self._pool.manifest:
+        if message.manifest != self.manifest:
             for other in self.workers:
                 if other.ready and other is not worker:
                     self.retire(other, "the handler modules have changed")
-            self._pool.on_manifest(message.manifest)
+            self.manifest = message.manifest
+            self._listener.on_manifest_changed()
 
     def on_exit(self, worker: Worker, description: str) -> None:
         """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
@@ -543,7 +586,7 @@ class WorkerSupervisor:
             return
         self.workers.remove(worker)
         self._changed.set()
-        if worker.stop_deadline is None and not self._pool.is_stopping and not worker.has_lost_server:
+        if worker.stop_deadline is None and not self.is_stopping and not worker.has_lost_server:
             if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
                 self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
             elif not worker.kill_reason:
@@ -554,9 +597,9 @@ class WorkerSupervisor:
                 self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
         if not worker.ready:
             self._stop_unused_server(STOP_TIMEOUT_S)  # The next try imports the code again, which may have been fixed.
-        self._pool.on_worker_lost(worker, description)
+        self._listener.on_worker_lost(worker, description)
         self._replenish()
-        self._pool.on_workers_changed()
+        self._listener.on_workers_changed()
 
     def _on_start_failed(self, problem: str, *, isolated: bool, is_hung: bool = False) -> None:
         first_s, longest_s = RESTART_DELAY_S

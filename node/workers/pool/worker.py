@@ -16,8 +16,7 @@ from typing import Protocol
 
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.invocation.interruption import find_silence_limit_s
-from quorate.node.system.host import process_cpu_s
-from quorate.node.workers.pool.culprits import ActivityWatch
+from quorate.node.workers.pool.health import DELAYED_AFTER_S, STALL_S, ActivityWatch, CpuWatch, HeartbeatWatch
 from quorate.node.workers.protocol.messages import (
     FromWorker,
     RunAttempt,
@@ -28,18 +27,10 @@ from quorate.node.workers.protocol.messages import (
 from quorate.node.workers.protocol.shared_state import SLOTS, SharedState
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskId
 
-STALL_S = 1.0
-"""A worker without a heartbeat for this long receives no attempts until it responds again."""
-DELAYED_AFTER_S = 0.35
-"""A worker without a heartbeat for this long, which is more than their interval, is delaying its attempts."""
-SATURATED_CPU = 0.5
-"""A worker that uses this share of a core is limited by the GIL. It is below 1 because the host may be busy too."""
-CPU_SAMPLE_S = 0.04
 IDLE_TIMEOUT_S = 30.0
 """Workers beyond the first of each kind are stopped after being idle for this long."""
-BUSY_START_CPU = 0.02
 BUSY_START_WEIGHT = 0.1
-"""While a starting worker uses at least `BUSY_START_CPU` of a core, only this share of the time counts as waiting."""
+"""While a starting worker computes, only this share of the time counts as waiting."""
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -141,13 +132,13 @@ class Worker(ABC):
     has_exited = False
     has_lost_server = False
     """Whether the worker has ended with the fork server, so that none of its attempts is at fault."""
-    threads_silent_s = 0.0
-    """Like `silent_s`, but a blocked event loop does not count."""
     dumped_at = 0.0
 
     def __init__(self, state: SharedState, *, isolated: bool) -> None:
         self.state = state
         self.isolated = isolated
+        self.heartbeat = HeartbeatWatch(state)
+        self.cpu = CpuWatch()
         self.watch = ActivityWatch(state)
         self.pid = 0
         self.ready = False
@@ -183,16 +174,11 @@ class Worker(ABC):
         """This worker's share of `workers.max` for the synchronous steps of those workflows."""
         self.core_jobs = 0
         """The number of `jobs` that may need a core."""
-        self.silent_s = 0.0
-        self.saturated = False
-        self.cpu_window = (0.0, 0.0)
-        """The monotonic times between which `saturated` was measured."""
         self._free_slots: list[int] = []
         self._used_slots = 0
         """The number of slots that the worker has not reported on. With the free ones, they form a range from 0."""
         self._outbox: list[ToWorker] = []
         self._sent_limit = self._sent_step_limit = 1
-        self._heartbeats = self._thread_beat_at = self._cpu_s = 0.0
 
     @property
     def serving(self) -> bool:
@@ -200,18 +186,22 @@ class Worker(ABC):
 
     @property
     def is_stalled(self) -> bool:
-        return self.is_process and max(self.silent_s, self.watch.loop_blocked_s) >= STALL_S
+        return self.is_process and max(self.heartbeat.silent_s, self.watch.loop_blocked_s) >= STALL_S
 
     @property
     def is_gil_held(self) -> bool:
         """Whether no thread of the worker has been able to run for a while."""
-        return self.threads_silent_s >= STALL_S
+        return self.heartbeat.threads_silent_s >= STALL_S
 
     @property
     def is_gil_hold_unexamined(self) -> bool:
         """Whether one of several attempts seems to hold the GIL, and the peer has yet to find out which."""
         hold = self.watch.gil_hold
-        return self.threads_silent_s >= DELAYED_AFTER_S and self.has_neighbours and not (hold and hold.is_examined)
+        return (
+            self.heartbeat.threads_silent_s >= DELAYED_AFTER_S
+            and self.has_neighbours
+            and not (hold and hold.is_examined)
+        )
 
     @property
     def half_size(self) -> int:
@@ -298,30 +288,10 @@ class Worker(ABC):
 
     # --- Health and shutdown ---
 
-    def sample(self, now: float, elapsed_s: float) -> None:
-        """Update `silent_s` and `saturated`. `elapsed_s` is how long the peer has been running since the last call."""
-        heartbeats = self.state.heartbeats
-        self.silent_s = self.silent_s + elapsed_s if heartbeats == self._heartbeats else 0.0
-        self._heartbeats = heartbeats
-        thread_beat_at = self.state.thread_beat_at
-        if thread_beat_at != self._thread_beat_at and self.threads_silent_s >= DELAYED_AFTER_S:
-            # A hold of the GIL has ended. The event loop may get no turn before the next, but it is not blocked.
-            self.silent_s = 0.0
-        is_silent = self.silent_s > 0 and thread_beat_at == self._thread_beat_at
-        self.threads_silent_s = min(self.silent_s, self.threads_silent_s + elapsed_s) if is_silent else 0.0
-        self._thread_beat_at = thread_beat_at
-        since = self.cpu_window[1]
-        if now - since >= CPU_SAMPLE_S:
-            cpu_s = process_cpu_s(self.pid)
-            self.saturated = (cpu_s - self._cpu_s) / (now - since) >= SATURATED_CPU
-            self.cpu_window, self._cpu_s = (since, now), cpu_s
-
     def sample_start(self, elapsed_s: float) -> None:
         """Update `start_waited_s`."""
-        cpu_s = process_cpu_s(self.pid) if self.pid else 0.0
-        is_busy = cpu_s - self._cpu_s >= BUSY_START_CPU * elapsed_s
-        self.start_waited_s += elapsed_s * (BUSY_START_WEIGHT if is_busy else 1.0)
-        self._cpu_s = cpu_s
+        is_computing = self.cpu.sample_start(self.pid, elapsed_s)
+        self.start_waited_s += elapsed_s * (BUSY_START_WEIGHT if is_computing else 1.0)
 
     def dump_stacks(self, now: float) -> None:
         """Make a worker process write its stacks to the shared memory, which needs no GIL."""

@@ -9,8 +9,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorate.node.system.host import ThreadUsage
-from quorate.node.workers.pool import culprits
-from quorate.node.workers.pool.culprits import GilHold, describe_location
+from quorate.node.workers.pool import health
+from quorate.node.workers.pool.culprits import describe_location
+from quorate.node.workers.pool.health import GilHold
 from quorate.node.workers.protocol.shared_state import ABANDONED, NOTES, Activity, ActivityKind, SharedState
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned
 from tests.node.workers import bad_handlers, handlers
@@ -60,9 +61,9 @@ def test_holder_of_the_gil_is_found_from_the_usage_of_the_threads(
     monkeypatch: pytest.MonkeyPatch, threads: list[tuple[ActivityKind, str]], holders: list[int]
 ) -> None:
     after_one_second = {"sleeps": ThreadUsage(0.0, 0), "computes": ThreadUsage(0.5, 0), "waits": ThreadUsage(0.01, 200)}
-    monkeypatch.setattr(culprits, "thread_usage", lambda _pid, _thread: ThreadUsage(0.0, 0))
+    monkeypatch.setattr(health, "thread_usage", lambda _pid, _thread: ThreadUsage(0.0, 0))
     hold = GilHold(0, [Activity(slot, slot, slot, 0.0, kind) for slot, (kind, _) in enumerate(threads)], now=0.0)
-    monkeypatch.setattr(culprits, "thread_usage", lambda _pid, thread: after_one_second[threads[thread][1]])
+    monkeypatch.setattr(health, "thread_usage", lambda _pid, thread: after_one_second[threads[thread][1]])
     assert [activity.slot for activity in hold.find_holders(now=1.0)] == holders
 
 
@@ -213,7 +214,7 @@ async def test_handler_that_holds_the_gil_within_its_timeout_repeats_neither_its
         (worker,) = harness.workers
         with capture_logs() as events:
             holder = start_holding(harness)
-            await harness.wait_until(lambda: worker.silent_s > 3, "the worker is overdue")
+            await harness.wait_until(lambda: worker.heartbeat.silent_s > 3, "the worker is overdue")
         (named,) = [event for event in events if event["event"] == "culprit_found"]
         assert named["task"] == holder.task
         assert "in hold_gil_until_opened" in named["stack"]

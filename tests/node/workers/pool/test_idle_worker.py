@@ -46,7 +46,7 @@ async def test_failure_that_a_worker_must_log_starts_one() -> None:
     async with pool_harness(processes=True, stops_last_worker=True) as harness:
         await rest(harness)
         harness.pool.log_failure(LogFailure(TaskId("task"), "t.gate", 1, TaskError("ProcessDied", "lost"), ""))
-        await harness.wait_until(lambda: not harness.pool.needs_shared_worker, "the failure has been sent")
+        await harness.wait_until(lambda: not harness.pool.needs_shared_worker(), "the failure has been sent")
         assert [worker.ready for worker in harness.workers] == [True]
 
 
@@ -62,18 +62,18 @@ async def test_last_worker_stays_by_default_and_in_the_process_of_the_applicatio
 
 async def test_last_worker_stays_while_a_schedule_is_due_soon() -> None:
     async with pool_harness(processes=True, stops_last_worker=True) as harness:
-        harness.pool.find_next_schedule_s = lambda: SCHEDULE_SOON_S
+        harness.pool.supervisor.find_next_schedule_s = lambda: SCHEDULE_SOON_S
         end_idle_timeout(harness)
         harness.pool._check()
         assert [worker.serving for worker in harness.workers] == [True]
-        harness.pool.find_next_schedule_s = lambda: SCHEDULE_SOON_S + 1
+        harness.pool.supervisor.find_next_schedule_s = lambda: SCHEDULE_SOON_S + 1
         await rest(harness)
 
 
 async def test_pool_knows_when_the_next_schedule_is_due(tmp_path: Path) -> None:
     async with quorate.Peer(LiveCluster(tmp_path, "a").file, "a") as peer, quorate.AsyncClient() as client:
         assert peer._node is not None
-        find_next_schedule_s = peer._node.pool.find_next_schedule_s
+        find_next_schedule_s = peer._node.pool.supervisor.find_next_schedule_s
         assert find_next_schedule_s() == math.inf
         start = datetime.now(UTC) + timedelta(hours=1)
         await client.schedules.set("rare", f"every 2h from {start:%Y-%m-%dT%H:%M:%SZ}", "builtin.echo")

@@ -11,7 +11,7 @@ from quorate.consensus.protocol.handler_rpc import GetValue, RpcRequest, RpcResp
 from quorate.node.handlers.effects import StagingSettings
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.clock import BOOT_CLOCK
-from quorate.node.workers.pool.worker import STALL_S
+from quorate.node.workers.pool.health import STALL_S
 from quorate.scheduling.model.effects import CustomEvent, PutValue, SavedCheckpoint, checksum_of
 from quorate.scheduling.model.task import Failed, Returned, Succeeded
 from tests.node.workers.harness import error_type, is_alive, pool_harness, value_of
@@ -179,6 +179,6 @@ async def test_crash_is_logged_by_the_replacement_if_no_shared_worker_serves(cap
 async def test_peer_logs_the_failures_that_still_wait_for_a_worker_when_it_stops() -> None:
     with capture_logs() as events:
         async with pool_harness() as harness:
-            harness.workers[0].silent_s = STALL_S / 2
+            harness.workers[0].heartbeat.silent_s = STALL_S / 2
             assert error_type(await harness.run("t.segfault")) == "ProcessDied"
     assert [event["handler"] for event in events if event["event"] == "attempt_failed"] == ["t.segfault"]

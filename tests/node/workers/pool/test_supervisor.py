@@ -95,15 +95,15 @@ async def test_worker_with_a_blocked_loop_is_replaced() -> None:
 async def test_attempt_that_holds_the_gil_alone_may_finish_while_another_worker_takes_over() -> None:
     async with pool_harness(processes=True, unresponsive_s=1.0) as harness:
         holder = harness.start("t.hold_gil", {"seconds": 4})
-        await harness.wait_until(lambda: harness.workers[0].silent_s > 0.5, "the handler holds the GIL")
+        await harness.wait_until(lambda: harness.workers[0].heartbeat.silent_s > 0.5, "the handler holds the GIL")
         other = value_of(await harness.run("t.pid"))
         assert value_of(await harness.outcome(holder)) != other
 
 
 @pytest.mark.slow
 async def test_cpu_bound_attempts_get_more_workers_which_stop_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.node.workers.pool.worker.SATURATED_CPU", 0.001)  # The host may be busy.
-    monkeypatch.setattr("quorate.node.workers.pool.worker.CPU_SAMPLE_S", 0.5)
+    monkeypatch.setattr("quorate.node.workers.pool.health.SATURATED_CPU", 0.001)  # The host may be busy.
+    monkeypatch.setattr("quorate.node.workers.pool.health.CPU_SAMPLE_S", 0.5)
     monkeypatch.setattr("quorate.node.workers.pool.worker.IDLE_TIMEOUT_S", 1.0)
     async with pool_harness(processes=True, max_processes=2) as harness:
         attempts = [harness.start_gated(handler="t.spin") for _ in range(4)]
@@ -123,7 +123,7 @@ async def test_attempts_that_wait_for_io_share_one_worker() -> None:
 
 async def test_attempts_that_compute_briefly_and_mostly_wait_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
     # Without CPU samples, the attempts behave like those that end before the worker's next sample.
-    monkeypatch.setattr("quorate.node.workers.pool.worker.CPU_SAMPLE_S", float("inf"))
+    monkeypatch.setattr("quorate.node.workers.pool.health.CPU_SAMPLE_S", float("inf"))
     async with pool_harness(processes=True, max_processes=4) as harness:
         await harness.run("t.compute_then_wait", {"cpu_s": 0.01, "wait_s": 0.03})
         attempts = [harness.start("t.compute_then_wait", {"cpu_s": 0.01, "wait_s": 600}) for _ in range(4)]
@@ -283,7 +283,7 @@ async def test_pool_reports_a_problem_until_a_replacement_starts_and_then_serves
     async with pool_harness(processes=True, modules=("deployed",), start_method="spawn") as harness:
         assert "deployed" not in sys.modules
         advertised: list[tuple[str, ...]] = []
-        harness.pool.manifest_listener = lambda: advertised.append(harness.pool.manifest.names())
+        harness.pool.manifest_listener = lambda: advertised.append(harness.pool.supervisor.manifest.names())
         write(module, "raise RuntimeError('broken deploy')")
         os.kill(harness.workers[0].pid, signal.SIGKILL)
         await harness.wait_until(lambda: "broken deploy" in harness.pool.problem, "the replacement has failed")
