@@ -43,6 +43,8 @@ from quorate.node.invocation.interruption import CLEANUP_S, join_stack, timeout_
 from quorate.node.system.clock import RunningClock
 from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
+from quorate.node.workers.pool import assignment
+from quorate.node.workers.pool.assignment import Candidates, Capacity, StartMode
 from quorate.node.workers.pool.containment import MAX_EXTENSION_S, Containment, blame_for_exit, requeue_lost
 from quorate.node.workers.pool.culprits import describe_location
 from quorate.node.workers.pool.health import SATURATED_CPU, STALL_S
@@ -353,7 +355,7 @@ class WorkerPool:
             free_threads -= granted
         if self._queue:
             self._assign_queue(free_threads)
-        if self._deliveries and (receiver := _choose_shared(self.supervisor.serving(isolated=False))):
+        if self._deliveries and (receiver := assignment.choose_shared(self.supervisor.serving(isolated=False))):
             while self._deliveries:
                 receiver.send(self._deliveries.popleft())
         if self._failures:
@@ -366,69 +368,83 @@ class WorkerPool:
             worker.flush()
 
     def _assign_queue(self, free_threads: int) -> None:
+        """Give each queued attempt a worker if possible, and start the workers that the others need."""
         queue = self._take_queue()
-        free_async = self.settings.max_async - self._async_jobs + sum([not job.needs_thread for job in queue])
-        may_prefetch, waiting_for_isolated = True, 0
+        queued_async = sum([not job.needs_thread for job in queue])
+        capacity = Capacity(free_threads, free_async=self.settings.max_async - self._async_jobs + queued_async)
         serving = self.supervisor.serving(isolated=False)
-        waiting_namespaces: set[str] = set()
+        namespaces_without_worker: set[str] = set()
         for job in queue:
             if job.stop_reason:
                 self._report(job, Returned(job.stop_reason, has_started=False))
                 continue
-            worker = None
-            shared, is_fixed = self._select_shared(job, serving)
-            if not shared and self._is_grouped_suspect(job):
+            candidates = self._select_candidates(job, serving)
+            if not candidates.workers and self._is_grouped_suspect(job):
                 self.supervisor.request_for_suspects()
-            elif serving and not shared and not job.isolated:
-                waiting_namespaces.add(job.attempt.namespace)
-            elif not job.needs_thread:
-                worker = _choose_shared(shared) if free_async > 0 else None
-                free_async -= 1
-            elif free_threads > 0:
-                wants_own_core = job.may_need_core and not is_fixed and self.supervisor.can_grow(len(shared))
-                worker = self.supervisor.find_isolated(job) if job.isolated else _choose_shared(shared, wants_own_core)
-                # An attempt that waits for an isolated worker keeps its thread, so that others cannot starve it.
-                free_threads -= worker is not None or job.isolated
-                waiting_for_isolated += worker is None and job.isolated
-                if worker is not None:
-                    worker.thread_limit += 1
-            elif may_prefetch:
-                if not job.isolated and not job.may_need_core:
-                    worker = _choose_shared([each for each in shared if each.thread_limit or is_fixed])
-                # Later attempts must not overtake one that waits for a thread.
-                may_prefetch = worker is not None and not waiting_for_isolated
-            if worker is None:
+                self._queue.append(job)
+            elif not candidates.workers and serving and not job.isolated:
+                namespaces_without_worker.add(job.attempt.namespace)
                 self._queue.append(job)
             else:
-                self._assign(job, worker)
-        self.supervisor.request_isolated(waiting_for_isolated)
-        if waiting_namespaces:
-            self.supervisor.request_shared(len(waiting_namespaces))
+                capacity = self._assign_or_requeue(job, candidates, capacity)
+        self.supervisor.request_isolated(capacity.waiting_for_isolated)
+        if namespaces_without_worker:
+            self.supervisor.request_shared(len(namespaces_without_worker))
 
     def _take_queue(self) -> list[WorkerJob]:
         """Remove and return the queued attempts in order, except those that wait for an earlier handler to return."""
-        queue = sorted(self._queue, key=lambda job: -max(0, job.attempt.priority))
+        queue = assignment.order_queue(self._queue)
         self._queue = []
         taken: list[WorkerJob] = []
         for job in queue:
-            must_wait = self.is_still_running(job.attempt.task) and not job.stop_reason
-            (self._queue if must_wait else taken).append(job)
+            if self.is_still_running(job.attempt.task) and not job.stop_reason:
+                self._queue.append(job)
+            else:
+                taken.append(job)
         return taken
 
     def _is_grouped_suspect(self, job: WorkerJob) -> bool:
         """Return whether an attempt is a suspect that shares a worker with other suspects."""
         return job.attempt.group_size > 1 and not job.isolated and self.load_local is None
 
-    def _select_shared(self, job: WorkerJob, serving: list[Worker]) -> tuple[list[Worker], bool]:
-        """Return the shared workers that may take an attempt, and whether it cannot wait for a better one."""
+    def _select_candidates(self, job: WorkerJob, serving: list[Worker]) -> Candidates:
+        """Return the shared workers that may take an attempt. There are none if one should be started for it."""
         if self._is_grouped_suspect(job):
-            return self.supervisor.select_for_suspect(job), True
-        holder = self.workflows.find_worker(job) if job.is_workflow else None
-        if holder is not None and not holder.for_suspects:
-            return [holder], True
-        return self.supervisor.select_shared(job, serving), False
+            suspect_workers = self.supervisor.serving(isolated=False, for_suspects=True)
+            return Candidates(assignment.select_for_suspect(job, suspect_workers), is_pinned=True)
+        cache_holder = self.workflows.find_worker(job) if job.is_workflow else None
+        if cache_holder is not None and not cache_holder.for_suspects:
+            return Candidates([cache_holder], is_pinned=True)
+        suitable = assignment.select_for_namespace(job, serving)
+        if suitable or self.supervisor.can_add_for_namespace:
+            return Candidates(suitable)
+        return Candidates(assignment.select_for_mixed_namespaces(serving))
 
-    def _assign(self, job: WorkerJob, worker: Worker) -> None:
+    def _assign_or_requeue(self, job: WorkerJob, candidates: Candidates, capacity: Capacity) -> Capacity:
+        """Assign an attempt if there is capacity and a worker for it. Return the capacity that is left."""
+        mode = assignment.choose_start_mode(job, capacity)
+        worker = self._choose_worker(job, mode, candidates)
+        if worker is None:
+            self._queue.append(job)
+        else:
+            self._assign(job, worker, mode)
+        return assignment.use_capacity(capacity, job, mode, has_worker=worker is not None)
+
+    def _choose_worker(self, job: WorkerJob, mode: StartMode, candidates: Candidates) -> Worker | None:
+        if mode is StartMode.WAIT:
+            return None
+        if mode is StartMode.PREFETCH:
+            return assignment.choose_for_prefetch(job, candidates)
+        if job.isolated:
+            serving = self.supervisor.serving(isolated=True)
+            return assignment.choose_isolated(job, serving, can_start_worker=self.supervisor.can_add_isolated)
+        if job.may_need_core and not candidates.is_pinned and self.supervisor.can_add_shared(len(candidates.workers)):
+            return assignment.choose_with_free_core(candidates.workers)
+        return assignment.choose_shared(candidates.workers)
+
+    def _assign(self, job: WorkerJob, worker: Worker, mode: StartMode) -> None:
+        if mode is StartMode.THREAD:
+            worker.thread_limit += 1
         if job.is_workflow:
             self.workflows.on_assigned(job, worker)
         worker.assign(job)
@@ -804,20 +820,6 @@ class WorkerPool:
 
     def _is_drained(self) -> bool:
         return not self._jobs and not any(worker.stopping for worker in self.supervisor.workers)
-
-
-def _choose_shared(workers: list[Worker], wants_own_core: bool = False) -> Worker | None:
-    """Choose the shared worker with the least CPU-bound work. Ties go to the oldest, so that the others can stop.
-
-    While another worker could be started, two attempts that may be CPU-bound do not share a worker, because an attempt
-    cannot move once it has started.
-    """
-    candidates = [worker for worker in workers if worker.has_room and not worker.retired]
-    if len(candidates) > 1:
-        candidates.sort(key=lambda worker: (worker.core_jobs, len(worker.jobs) if worker.cpu.is_saturated else 0))
-    if not candidates or (wants_own_core and candidates[0].core_jobs):
-        return None
-    return candidates[0]
 
 
 def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> bool:

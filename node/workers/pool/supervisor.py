@@ -249,7 +249,7 @@ class WorkerSupervisor:
         kind = isolated, for_suspects
         return [worker for worker in self.workers if worker.serving and (worker.isolated, worker.for_suspects) == kind]
 
-    def can_grow(self, suitable: int) -> bool:
+    def can_add_shared(self, suitable: int) -> bool:
         """Return whether another shared worker can be started for an attempt that could run in `suitable` workers."""
         return not self._start_problem and suitable < self._max_shared and self._spare_shared > 0
 
@@ -258,37 +258,24 @@ class WorkerSupervisor:
         limit = self._max_shared + (NAMESPACE_WORKERS if self._load_local is None else 0)
         return limit - len(self.serving(isolated=False))
 
-    def select_shared(self, job: WorkerJob, serving: list[Worker]) -> list[Worker]:
-        """Return the workers that may take an attempt. If there are none, `request_shared` can start one."""
-        suitable = [worker for worker in serving if worker.suits(job)]
-        if suitable or (self.can_grow(0) and not self.is_near_limit):
-            return suitable
-        return [worker for worker in serving if not worker.is_reserved] or serving[-1:]
+    @property
+    def can_add_for_namespace(self) -> bool:
+        """Whether a shared worker can be started for an attempt whose namespace suits none of the serving ones."""
+        return self.can_add_shared(0) and not self.is_near_limit
+
+    @property
+    def can_add_isolated(self) -> bool:
+        return self._count_startable(isolated=True) > 0 and not self._isolated_start_problem
 
     def request_shared(self, count: int) -> None:
         """Start workers for `count` namespaces that no serving worker suits."""
         for _ in range(min(count, self._spare_shared) - self._count_starting(isolated=False)):
             self._start_worker(isolated=False)
 
-    def find_isolated(self, job: WorkerJob) -> Worker | None:
-        """Return an idle isolated worker. One that does not suit the attempt is used only if no other should start."""
-        idle = [worker for worker in self.serving(isolated=True) if not worker.jobs and not worker.stopping]
-        suitable = next((worker for worker in idle if not job.is_async or worker.suits(job)), None)
-        is_full = len(idle) >= NAMESPACE_WORKERS or self._count_startable(isolated=True) <= 0
-        return suitable or (idle[-1] if idle and (is_full or self._isolated_start_problem) else None)
-
     def request_isolated(self, count: int) -> None:
         """Start workers for `count` attempts that wait for an isolated worker, but at most one per core at a time."""
         for _ in range(min(count, self._settings.max_processes) - self._count_starting(isolated=True)):
             self._start_worker(isolated=True)
-
-    def select_for_suspect(self, job: WorkerJob) -> list[Worker]:
-        """Return the workers that can take a suspect without exceeding the `group_size` of any of their attempts."""
-        return [
-            worker
-            for worker in self.serving(isolated=False, for_suspects=True)
-            if all(len(worker.jobs) < each.attempt.group_size for each in (job, *worker.jobs.values()))
-        ]
 
     def request_for_suspects(self) -> None:
         """Start a worker for waiting suspects, but keep room for one that runs other attempts."""
