@@ -57,7 +57,8 @@ def prepare_arguments(
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
         return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
-    attempt, values = context.assignment, values or context.open_values()
+    attempt = context.assignment
+    values = values or context.open_values()
     try:
         context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
     except ValueLostError as error:
@@ -114,7 +115,8 @@ def _read_argument(argument: Argument, is_recorded: bool) -> Any:
 
 def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read: ArgumentReader | None) -> None:
     """Replace JSON arguments in place with their values."""
-    converter, is_recorded = handler.converter, attempt.has_recorded_arguments
+    converter = handler.converter
+    is_recorded = attempt.has_recorded_arguments
     try:
         handler.check_arguments(arguments)
     except BadArguments as error:
@@ -139,7 +141,9 @@ def _decode_arguments(
     find_handler: HandlerFinder | None,
     read: ArgumentReader | None,
 ) -> Arguments:
-    converter, references = handler.converter, None
+    """Load the arguments, replace their `$result` references, and convert them to the handler's types."""
+    converter = handler.converter
+    references = None
     decode = converter.parse
     if has_marker(attempt.args, RESULT_MARKER):
         # A result that the arguments do not use may be large, or even lost.
@@ -155,10 +159,11 @@ def _decode_arguments(
     if not isinstance(arguments, dict | list):
         raise BadArguments(f"args: expected a JSON object or array, got {type(arguments).__name__}")
     _convert_arguments(attempt, handler, arguments, read)
-    # Built-in handlers are meant to work with the JSON form.
+    # A result whose type no tag describes is still in its JSON form. Built-in handlers are meant to work with that.
     if references and references.needs_annotations and not handler.name.startswith("builtin."):
         references = _References(attempt, references.typed, values.load)
-        if type(kept := references.fill(encode_or_keep)) is type(arguments):
+        kept = references.fill(encode_or_keep)
+        if type(kept) is type(arguments):
             converter.restore_results(arguments, references.fill(encode_untyped), kept)
     return arguments
 
@@ -180,9 +185,12 @@ class _References:
     def __init__(self, attempt: Attempt, typed: dict[str, Any], decode: Callable[[bytes], Any]) -> None:
         self.needs_annotations = False
         """Whether a result was left in its JSON form, because it has a type that no tag describes."""
-        self._attempt, self.typed, self._decode = attempt, typed, decode
+        self.typed = typed
+        self._attempt = attempt
+        self._decode = decode
         self._results = {str(task): decode(result) for task, result in attempt.results.items()}
         self._parts: dict[tuple[str, ...], dict[str, Any]] = {}
+        """The fields or items of each part of a result that a reference has passed through, by its path."""
 
     def fill(self, encode: Callable[[Any], Any]) -> Any:
         """Return the arguments with each typed result as `encode` returns it, and the others as they are stored."""
@@ -192,7 +200,8 @@ class _References:
 
         def convert(reference: ResultReference, data: Any) -> Any:
             nonlocal left_bytes
-            if (left_bytes := left_bytes - len(data["value"] if holds_bytes(data) else encode_json(data))) < 0:
+            left_bytes -= len(data["value"] if holds_bytes(data) else encode_json(data))
+            if left_bytes < 0:
                 raise BadArguments(
                     f"the arguments repeat more than {REPEATED_MAX_BYTES:,} bytes of results; pass each handle once"
                 )
@@ -208,11 +217,14 @@ class _References:
 
     def _look_up(self, reference: ResultReference) -> Any:
         """Return the typed value that a reference stands for, or None if it is not known."""
-        value, steps = self.typed.get(reference.name), reference.path.split(".") if reference.path else []
-        for n, step in enumerate(steps):
-            if (place := (reference.name, *steps[:n])) not in self._parts:
+        value = self.typed.get(reference.name)
+        steps = reference.path.split(".") if reference.path else []
+        for depth, step in enumerate(steps):
+            place = (reference.name, *steps[:depth])
+            if place not in self._parts:
                 self._parts[place] = {str(key): part for key, part in (list_parts(value) or {}).items()}
-            if (value := self._parts[place].get(step)) is None:
+            value = self._parts[place].get(step)
+            if value is None:
                 break
         return value
 
@@ -251,6 +263,7 @@ def _convert_result(value: object, handler: Handler, context: Context) -> Any:
 
 
 def _list_validated(handler: Handler, context: Context) -> set[bytes]:
+    """Return the values that validators have accepted: those that a workflow has restored, or a task's arguments."""
     if handler.is_workflow and context.workflow is not None:
         return context.workflow.validated
     with restoring() as restoration:

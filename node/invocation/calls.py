@@ -121,6 +121,7 @@ class _Call:
         return Succeeded(self.result, context.staged, context.elapsed_ms, context.effects)
 
     def conclude_after(self, exception: BaseException) -> AttemptOutcome:
+        """Return the outcome of an attempt whose handler or middleware has raised. An earlier `failure` wins."""
         if self.failure is None:
             return _outcome_from_exception(exception, self.context)
         self.context.staging_pid = None
@@ -206,6 +207,7 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
         raise
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
+        # An attempt cannot be requeued without a quorum, and one that runs alone has cancelled itself.
         if _is_foreign_cancellation(exception, context) and context.fence and context.assignment.group_size != 1:
             return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
         return call.conclude_after(exception)
@@ -250,6 +252,7 @@ def _exit_forked_child(exception: BaseException) -> NoReturn:
 
 
 async def _call_async(call: _Call) -> None:
+    """Await an async handler inside its middleware, and store its result in `call`."""
     handler = call.handler
     context = call.context
     stack: contextlib.AsyncExitStack[bool] = contextlib.AsyncExitStack()
@@ -296,7 +299,8 @@ def _run(coroutine: Coroutine[Any, Any, Any], context: Context, run: CoroutineRu
 
 async def await_until_stopped(awaitable: Awaitable[Any], context: Context) -> Any:
     """Await an object, and cancel the current task once if the attempt is asked to stop."""
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
 
     def cancel() -> None:
         with context.notifier.lock:
@@ -314,7 +318,7 @@ async def await_until_stopped(awaitable: Awaitable[Any], context: Context) -> An
             cancel_if_stopped()
             return await await_interruptibly(context, awaitable)
     finally:
-        task = None
+        task = None  # A `cancel` that is still scheduled must not hit the code that follows in this task.
 
 
 def _fail(error: TaskError, context: Context, retry_override: RetryOverride = "") -> Failed:
@@ -335,6 +339,7 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     instruction = _find_instruction(exception)
     if isinstance(instruction, Snooze):
         return Snoozed(round(instruction.seconds * 1000), sanitize(str(instruction.reason), SNOOZE_REASON_MAX))
+    # The traceback begins at the application's code, below this module and `call_interruptibly`.
     trace = skip_own_frames(exception.__traceback__, __file__)
     if trace is not None and trace.tb_frame.f_globals is call_interruptibly.__globals__:
         trace = trace.tb_next or trace

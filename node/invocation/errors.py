@@ -64,7 +64,8 @@ def pass_on_error(exception: BaseException) -> TaskError:
 
 def flatten_group(exception: BaseException) -> list[BaseException]:
     """Return the exceptions inside a group and its nested groups, or else the exception itself."""
-    leaves, pending = [], [exception]
+    leaves = []
+    pending = [exception]
     while pending:
         if isinstance(current := pending.pop(), BaseExceptionGroup):
             # A subclass may override the attribute.
@@ -75,10 +76,13 @@ def flatten_group(exception: BaseException) -> list[BaseException]:
 
 
 def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
+    """Describe up to `MEMBERS_MAX` exceptions of a group in their order, with one of each kind if there is room."""
     leaves = flatten_group(group)
-    first = {(type(leaf), _code(leaf)): n for n, leaf in reversed(list(enumerate(leaves)))}
-    chosen = list(dict.fromkeys([*sorted(first.values()), *range(len(leaves))]))[:MEMBERS_MAX]
-    members = [leaves[n] for n in sorted(chosen)]
+    first_of_kind: dict[tuple[type, str], int] = {}
+    for position, leaf in enumerate(leaves):
+        first_of_kind.setdefault((type(leaf), _code(leaf)), position)
+    by_preference = list(dict.fromkeys([*first_of_kind.values(), *range(len(leaves))]))
+    members = [leaves[position] for position in sorted(by_preference[:MEMBERS_MAX])]
     return tuple(_describe_original(leaf, MEMBER_MESSAGE_MAX, MEMBER_ATTRIBUTES_MAX_BYTES) for leaf in members)
 
 
@@ -90,7 +94,8 @@ def _describe(exception: BaseException, message_chars: int, attributes_bytes: in
         attributes, omitted = encode_attributes(exception, attributes_bytes)
     # A user-defined `__getattribute__` or time zone can raise anything.
     except Exception:  # noqa: BLE001
-        attributes, omitted = {}, []
+        attributes = {}
+        omitted = []
     return RaisedError(
         *_summarize(exception, message_chars),
         classes=tuple(sanitize(name_class(cls), CLASS_NAME_MAX) for cls in classes),
@@ -121,6 +126,7 @@ def _describe_original(exception: BaseException, message_chars: int, attributes_
 
 
 def _select_names(names: Iterable[str]) -> tuple[str, ...]:
+    """Return the class names that can be stored unchanged. A shortened name would identify no class."""
     return tuple([name for name in names if name == sanitize(name, CLASS_NAME_MAX)][:CLASSES_MAX])
 
 
@@ -135,6 +141,7 @@ def _summarize(exception: BaseException, message_chars: int) -> tuple[str, str, 
 
 
 def _code(exception: BaseException) -> str:
+    """Return the error code that `to_task_error` describes, or "" if the exception has none."""
     origin = find_origin(exception)
     if origin is not None:
         return sanitize(origin.error.get("code", ""), CODE_MAX)
@@ -144,7 +151,8 @@ def _code(exception: BaseException) -> str:
             if name == "errno" and isinstance(code, int):
                 code = errno.errorcode.get(code, code)
             if isinstance(code, str | int) and not isinstance(code, bool) and code != "":
-                return sanitize(str(int(code) if isinstance(code, int) else str(code)), CODE_MAX)
+                plain = int(code) if isinstance(code, int) else str(code)  # An `int` enum may print its name.
+                return sanitize(str(plain), CODE_MAX)
     return ""
 
 

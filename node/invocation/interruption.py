@@ -69,6 +69,7 @@ def call_interruptibly(
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
 ) -> T:
+    """Call the application's code. This frame marks where the code of `context` begins in a thread's stack."""
     try:
         return function(*args, **kwargs)
     finally:
@@ -76,6 +77,7 @@ def call_interruptibly(
 
 
 async def await_interruptibly(context: Context, awaitable: Awaitable[T]) -> T:  # noqa: ARG001 - as above
+    """Like `call_interruptibly`, for a coroutine."""
     try:
         return await awaitable
     finally:
@@ -197,7 +199,7 @@ def add_awaiting_frames(task: "asyncio.Task[Any] | None", executing: list[FrameT
 def format_stack(frames: Sequence[FrameType], header: str = STACK_HEADER) -> str:
     shown = [(frame, frame.f_lineno or 0) for frame in frames if not _is_forwarder(frame)]
     if len(shown) > STACK_FRAMES:
-        del shown[STACK_FRAMES // 2 : -STACK_FRAMES // 2]
+        del shown[STACK_FRAMES // 2 : -STACK_FRAMES // 2]  # The outermost and the innermost frames say the most.
     return join_stack(traceback.StackSummary.extract(iter(shown)).format(), header)
 
 
@@ -221,6 +223,7 @@ def _is_protected(frame: FrameType) -> bool:
 
 
 def _is_interruptible(frames: Sequence[FrameType]) -> bool:
+    """Return whether a stack is in the application's code, and no protected code has called that code."""
     if not frames or _is_protected(frames[-1]):
         return False
     return not any(_is_protected(frame) and not _is_forwarder(frame) for frame in frames)
@@ -252,6 +255,7 @@ class Interruption:
                 self._send_to_thread(thread, frames)
 
     def _send_to_thread(self, thread: int, frames: Sequence[FrameType]) -> None:
+        """Raise `Interrupted` in another thread, unless that has moved on from `frames` or is already interrupted."""
         notifier = self._context.notifier
         with notifier.lock:
             if notifier.is_interrupted or not _raise_if_still_in(thread, frames[-1]):
@@ -269,21 +273,23 @@ class Interruption:
                 _terminate_awaited_process(frames)
 
     def _throw_into_greenlet(self) -> None:
-        if self._take(self._greenlet.gr_frame):
+        if self._claim(self._greenlet.gr_frame):
             self._greenlet.throw(Interrupted)
 
     def raise_in(self, frame: FrameType | None) -> None:
         """Raise `Interrupted` if the handler is in the application's code at `frame` of the calling thread."""
-        if self._take(frame):
+        if self._claim(frame):
             raise Interrupted(self._context.cancelled.reason)
 
-    def _take(self, frame: FrameType | None) -> bool:
+    def _claim(self, frame: FrameType | None) -> bool:
+        """Return whether the caller must raise `Interrupted` at `frame`. Only one caller gets True."""
         owner, frames = _find_stack(frame)
         if owner is not self._context or not _is_interruptible(frames):
             return False
         self._announce()
         with owner.notifier.lock:
-            was_interrupted, owner.notifier.is_interrupted = owner.notifier.is_interrupted, True
+            was_interrupted = owner.notifier.is_interrupted
+            owner.notifier.is_interrupted = True
         return not was_interrupted
 
     def raise_on_return(self) -> None:
@@ -295,10 +301,12 @@ class Interruption:
             sys.setprofile(self._on_profile_event)
 
     def _on_profile_event(self, frame: FrameType, event: str, _argument: object) -> None:
+        """Wait for the return from the outermost protected frame, and raise `Interrupted` there."""
         if event != "return" or not _is_protected(frame):
             return
         owner, frames = _find_stack(frame.f_back)
-        if owner is None or not frames or _is_interruptible(frames):
+        has_left_handler = owner is None or not frames
+        if has_left_handler or _is_interruptible(frames):
             sys.setprofile(None)
             # After `__enter__`, the exception would skip the matching `__exit__`.
             if frame.f_code.co_name not in ("__enter__", "__aenter__", "__del__"):
@@ -325,6 +333,7 @@ def _raise_if_still_in(thread: int, frame: FrameType) -> bool:
 
     The iterators perform the check and the call in C, so the interpreter cannot switch threads between them.
     """
+    # This is: if sys._current_frames().get(thread) is frame: PyThreadState_SetAsyncExc(thread, Interrupted)
     innermost = map(operator.methodcaller("get", thread), map(operator.call, [sys._current_frames]))
     target = compress([ctypes.c_ulong(thread)], map(operator.is_, innermost, [frame]))
     calls = map(ctypes.pythonapi.PyThreadState_SetAsyncExc, target, [ctypes.py_object(Interrupted)])

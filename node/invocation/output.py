@@ -45,9 +45,12 @@ class TaskRecordFactory:
     def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
         record = self._create(*args, **kwargs)
         context = current_or_none()
-        fields = ("", "", 0, "") if context is None else (context.task, context.handler, context.attempt, context.trace)
-        record.quorate_task, record.quorate_handler, record.quorate_attempt, trace = fields
-        record.quorate_trace_id, record.quorate_span_id = trace_id_of(trace), span_id_of(trace)
+        record.quorate_task = "" if context is None else context.task
+        record.quorate_handler = "" if context is None else context.handler
+        record.quorate_attempt = 0 if context is None else context.attempt
+        trace = "" if context is None else context.trace
+        record.quorate_trace_id = trace_id_of(trace)
+        record.quorate_span_id = span_id_of(trace)
         return record
 
 
@@ -74,7 +77,8 @@ def capture_log_records() -> None:
     disable `basicConfig`. Like error trackers, this function therefore wraps `Logger.callHandlers`. It copies a record
     after the handlers, so that changes by the application's filters, such as redaction, apply.
     """
-    handle, call_handlers = logging.Logger.handle, logging.Logger.callHandlers
+    handle = logging.Logger.handle
+    call_handlers = logging.Logger.callHandlers
 
     def handle_unless_replaying(logger: logging.Logger, record: logging.LogRecord) -> None:
         context = current_or_none()
@@ -100,6 +104,7 @@ def capture_log_records() -> None:
 
 
 def _copy_event(level: str, event: Mapping[str, Any]) -> None:
+    """Copy a structlog event to the log of the current attempt, or drop the event during a replay."""
     if (context := current_or_none()) is None:
         return
     from structlog import DropEvent
@@ -138,6 +143,7 @@ class LineBuffer:
             hook()
 
     def finish_line(self, context: Context) -> None:
+        """Pass on an attempt's unfinished lines. One that may belong to another namespace stays out of its log."""
         if not self.unfinished:
             return
         if rest := self.unfinished.pop((context, True), ""):
@@ -227,6 +233,7 @@ def copy_printed_lines() -> None:
 
 
 def capture_printed_lines(formatter: logging.Formatter) -> None:
+    """Replace the standard streams of a worker process, except one that the application has replaced itself."""
     for name in ("stdout", "stderr"):
         if (stream := getattr(sys, name)) is not None and stream is getattr(sys, f"__{name}__"):
             stream.flush()

@@ -31,6 +31,7 @@ SHARED_SESSION = (
 )
 
 User = threading.Thread | asyncio.Task[Any]
+"""The thread or asyncio task that uses a session."""
 
 _scope: ContextVar["SessionScope | None"] = ContextVar("quorate_session_scope", default=None)
 _owners = weakref.WeakKeyDictionary[Session, "SessionScope"]()
@@ -60,6 +61,7 @@ class SessionScope:
         return self._registries[shared]
 
     def _choose_registry(self, shared: ScopedRegistry[Any]) -> ScopedRegistry[Any]:
+        """Return a new registry like `shared`. In a test mode, return `shared` if the test has an open transaction."""
         caller = shared() if self.is_in_test_mode and shared.has() else None
         # A session whose commit has started the task is not active, and cannot run statements yet.
         if caller is not None and caller.is_active and _unwrap(caller).in_transaction():
@@ -81,7 +83,8 @@ class SessionScope:
         _scope_async_sessions()
         if not self.is_in_test_mode:
             _watch_sessions()
-        self._token, self.is_active = _scope.set(self), True
+        self._token = _scope.set(self)
+        self.is_active = True
 
     def __exit__(self, *_exception: object) -> None:
         try:
@@ -102,6 +105,7 @@ class SessionScope:
             self._leave()
 
     def _release(self, *, is_async: bool) -> None:
+        """Close the attempt's own sessions and roll back its other transactions, unless they are still in use."""
         for sessions, release in ((self._created, "close"), (self.in_transaction, "rollback")):
             for session, user in sessions.copy().items():
                 if _is_async(session) is is_async and (user is self._handler or _has_ended(user)):
@@ -166,13 +170,14 @@ def _scope_async_sessions() -> None:
         cls.registry = _REGISTRY
 
 
-def _note_owner(session: Session, transaction: SessionTransaction) -> None:
+def _record_owner(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is None and (scope := _find_scope()) is not None and not scope.is_in_test_mode:
         _owners[session] = scope
         scope.in_transaction[session] = _find_user()
 
 
 def _forget_owner(session: Session, transaction: SessionTransaction) -> None:
+    """Record the end of a transaction. If another attempt has ended it, its owner has lost its changes."""
     if transaction.parent is None and (owner := _owners.pop(session, None)) is not None:
         owner.in_transaction.pop(session, None)
         owner.has_lost_changes |= _find_scope() not in (None, owner)
@@ -200,7 +205,7 @@ def _watch_sessions() -> None:
         return
     with LAZY_IMPORT_LOCK:
         if not _is_watching.is_set():
-            event.listen(Session, "after_transaction_create", _note_owner)
+            event.listen(Session, "after_transaction_create", _record_owner)
             event.listen(Session, "after_transaction_end", _forget_owner)
             event.listen(Session, "before_attach", _check_owner)
             event.listen(Session, "before_commit", _check_owner)

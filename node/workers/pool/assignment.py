@@ -84,7 +84,7 @@ def use_capacity(capacity: Capacity, job: WorkerJob, mode: StartMode, *, has_wor
 
 def select_for_namespace(job: WorkerJob, serving: list[Worker]) -> list[Worker]:
     """Return the workers in which the attempt would not put an async handler beside another namespace."""
-    return [worker for worker in serving if worker.suits(job)]
+    return [worker for worker in serving if worker.affinity.suits(job)]
 
 
 def select_for_mixed_namespaces(serving: list[Worker]) -> list[Worker]:
@@ -92,7 +92,7 @@ def select_for_mixed_namespaces(serving: list[Worker]) -> list[Worker]:
 
     A worker that is reserved for one namespace is used only if all are, and then always the same one.
     """
-    return [worker for worker in serving if not worker.is_reserved] or serving[-1:]
+    return [worker for worker in serving if not worker.affinity.is_reserved] or serving[-1:]
 
 
 def select_for_suspect(job: WorkerJob, suspect_workers: list[Worker]) -> list[Worker]:
@@ -144,7 +144,7 @@ def choose_isolated(job: WorkerJob, serving: list[Worker], *, can_start_worker: 
     """
     idle = [worker for worker in serving if not worker.jobs and not worker.stopping]
     for worker in idle:
-        if not job.is_async or worker.suits(job):
+        if not job.is_async or worker.affinity.suits(job):
             return worker
     should_start_worker = can_start_worker and len(idle) < NAMESPACE_WORKERS
     return idle[-1] if idle and not should_start_worker else None

@@ -6,8 +6,8 @@
 | Holds the GIL in a synchronous handler or step | Stay until it returns, or has timed out and does not stop |
 | Blocks the event loop, or holds the GIL in an asyncio task or a body | Are evacuated |
 
-An *evacuated* worker keeps only the attempts that are in a synchronous handler or step. The peer abandons and requeues
-the others, and then kills the worker.
+An *evacuated* worker keeps only the attempts that are in a synchronous handler or step. The peer *abandons* the others,
+which forbids them to execute any more code there, and requeues them. It kills the worker when none is left executing.
 
 Invariants:
 - No attempt fails or uses a retry because a neighbour has ended or stalled its worker.
@@ -38,7 +38,7 @@ MAX_EXTENSION_S = 2.0
 
 An attempt that was delayed for longer is requeued at that point.
 """
-AT_REST_S = 0.25
+ABANDON_AFTER_S = 0.25
 """An attempt is abandoned when it has not executed for this long, so that an outcome that it has sent arrives first."""
 GIL_MEASUREMENT_S = 0.25
 """How long the threads of a silent worker are watched, at least, to find the one that holds the GIL."""
@@ -65,54 +65,61 @@ class Containment:
 
     def check(self, now: float, elapsed_s: float) -> None:
         for worker in self._supervisor.workers:
-            if not worker.ready or worker.isolated or worker.kill_reason or worker.stop_deadline is not None:
-                continue
-            worker.watch.sample(elapsed_s)
-            for job in find_jobs(worker, [each for each in worker.watch.activities if not each.kind.must_yield]):
-                job.executed_at = now
-            _record_delays(worker, now, elapsed_s)
-            if worker.is_gil_held:
-                self._check_gil(worker, now)
-            else:
-                worker.watch.gil_hold = None
-                self._check_loop(worker, now)
-            if worker.evacuation_reason:
-                self._evacuate(worker, now)
+            is_ending = bool(worker.kill_reason) or worker.stop_deadline is not None
+            if worker.ready and not worker.isolated and not is_ending:
+                self._check_worker(worker, now, elapsed_s)
+
+    def _check_worker(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        worker.watch.sample(elapsed_s)
+        synchronous_calls = [activity for activity in worker.watch.activities if not activity.kind.must_yield]
+        for job in find_jobs(worker, synchronous_calls):
+            job.executed_at = now
+        _credit_loop_delay(worker, now, elapsed_s)
+        if worker.is_gil_held:
+            self._check_gil(worker, now)
+        else:
+            worker.watch.gil_hold = None
+            self._check_loop(worker, now)
+        if worker.evacuation_reason:
+            self._evacuate(worker, now)
 
     def _check_gil(self, worker: Worker, now: float) -> None:
+        """Deal with a held GIL over several checks: measure the threads, wait for a limit, dump the stacks, respond."""
         if (hold := worker.watch.gil_hold) is None:
             worker.watch.gil_hold = GilHold(worker.pid, worker.watch.activities, now)
             return
         if now - hold.began_at < GIL_MEASUREMENT_S:
             return
         holders = find_jobs(worker, hold.find_holders(now))
-        for job in worker.running_jobs:
-            if list(holders) != [job] and worker.has_neighbours:
-                job.delayed_s = max(job.delayed_s, min(worker.heartbeat.threads_silent_s, now - job.started_at))
-        is_timed_out = any(job.cancelled == "timeout" for job in holders)
-        if not is_timed_out and not self._is_overdue(worker, worker.heartbeat.silent_s, now):
+        _credit_gil_delay(worker, holders, now)
+        has_holder_timed_out = any(job.cancel_reason == "timeout" for job in holders)
+        if not has_holder_timed_out and not self._is_overdue(worker, worker.heartbeat.silent_s, now):
             return
         if worker.dumped_at < hold.began_at:
             worker.dump_stacks(now)
-        if now - worker.dumped_at < DUMP_S:
-            return
+        if now - worker.dumped_at >= DUMP_S:
+            self._respond_to_gil_hold(worker, holders)
+
+    def _respond_to_gil_hold(self, worker: Worker, holders: Mapping[WorkerJob, Activity]) -> None:
         _blame(worker, holders or dict.fromkeys(worker.running_jobs), "held the GIL")
         if holders and all(self._clock.now() >= job.stuck_at for job in holders):
             self._supervisor.kill(worker, "a handler held the GIL and did not stop")
         elif any(activity.kind.must_yield for activity in holders.values()):
             self._begin_evacuation(worker, "a handler held the GIL")
         else:
+            # A synchronous handler may be slow until its timeout, so only new attempts go elsewhere.
             self._supervisor.retire(worker, "a handler holds the GIL")
 
     def _check_loop(self, worker: Worker, now: float) -> None:
-        watch = worker.watch
-        blocked_s = max(watch.loop_blocked_s, worker.heartbeat.silent_s)
-        if blocked_s < STALL_S or worker.evacuation_reason or not self._is_overdue(worker, blocked_s, now):
+        """If the event loop has been blocked for too long, blame the attempt that blocks it and evacuate the worker."""
+        stalled_s = worker.stalled_s
+        if stalled_s < STALL_S or worker.evacuation_reason or not self._is_overdue(worker, stalled_s, now):
             return
+        watch = worker.watch
         # A task that has only just begun is not the cause. That may be a callback, or many tasks that each take long.
-        blockers = find_jobs(worker, [watch.on_loop] if watch.on_loop and watch.loop_blocked_s >= STALL_S / 2 else [])
+        blocking = [watch.on_loop] if watch.on_loop and watch.loop_blocked_s >= STALL_S / 2 else []
         loop_users = [job for job in worker.running_jobs if job.is_async or job.is_workflow]
-        _blame(worker, blockers or dict.fromkeys(loop_users), "blocked the event loop")
+        _blame(worker, find_jobs(worker, blocking) or dict.fromkeys(loop_users), "blocked the event loop")
         if worker.is_process:
             self._begin_evacuation(worker, "a handler blocked the event loop")
 
@@ -127,36 +134,54 @@ class Containment:
         self._supervisor.retire(worker, reason)
 
     def _evacuate(self, worker: Worker, now: float) -> None:
-        not_executing = [job for job in worker.running_jobs if now - job.executed_at >= AT_REST_S]
-        movable = [job for job in not_executing if not job.fault]
-        worker.has_victims |= bool(movable) or any(not job.fault for job in worker.stopping.values())
-        if len(not_executing) == len(worker.running_jobs):
-            # Victims keep their connections and child processes for as long as their worker lives. A culprit without
-            # victims may finish, which saves running it again, unless its worker would prevent the start of another.
-            if worker.has_victims or self._supervisor.is_near_limit:
-                self._supervisor.kill(worker, worker.evacuation_reason)
-            return
-        for job in movable:
+        """Move the innocent attempts out of a worker, and kill it once no synchronous handler or step is executing."""
+        not_executing = [job for job in worker.running_jobs if now - job.executed_at >= ABANDON_AFTER_S]
+        innocent = [job for job in not_executing if not job.fault]
+        if innocent or any(not job.fault for job in worker.stopping.values()):
+            worker.has_innocent_attempts = True
+        if len(not_executing) != len(worker.running_jobs):
+            self._abandon(worker, innocent)
+        # Abandoned attempts keep their connections and child processes for as long as their worker lives. A culprit
+        # that is alone may finish, which saves running it again, unless its worker would prevent the start of another.
+        elif worker.has_innocent_attempts or self._supervisor.is_near_limit:
+            self._supervisor.kill(worker, worker.evacuation_reason)
+
+    def _abandon(self, worker: Worker, jobs: list[WorkerJob]) -> None:
+        """Forbid attempts to execute any more code in a worker, and requeue those that have stopped."""
+        for job in jobs:
             worker.state.abandon(job.slot)
+        # An attempt may have entered its code just before the mark. It must not overlap with its next attempt.
         executing = {activity.slot for activity in worker.state.activities()}
-        for job in movable:
+        for job in jobs:
             if job.slot not in executing:
                 self._on_abandoned(job, f"the worker process was replaced because {worker.evacuation_reason}")
 
 
-def _record_delays(worker: Worker, now: float, elapsed_s: float) -> None:
-    """Credit the attempts that wait for a stalled event loop with the time. `_check_gil` credits the others."""
+# --- Delays, which postpone the timeouts of innocent attempts ---
+
+
+def _credit_loop_delay(worker: Worker, now: float, elapsed_s: float) -> None:
+    """Add the time since the previous check to the delay of each attempt that waits for a stalled event loop."""
     watch = worker.watch
     # Shorter pauses are ordinary work. A longer one counts from its beginning.
-    stalled_s = max(watch.loop_blocked_s, worker.heartbeat.silent_s)
-    delay_s = elapsed_s if watch.is_delaying else stalled_s
-    watch.is_delaying = stalled_s >= DELAYED_AFTER_S
+    delay_s = elapsed_s if watch.is_delaying else worker.stalled_s
+    watch.is_delaying = worker.stalled_s >= DELAYED_AFTER_S
     if not watch.is_delaying or not worker.has_neighbours:
         return
     possible_causes = find_jobs(worker, watch.activities if watch.on_loop is None else [watch.on_loop])
     for job in worker.running_jobs:
-        if job not in possible_causes and (job.is_async or job.is_workflow or job.executed_at < now):
+        # A synchronous handler that is not executing has returned a coroutine, which needs the loop too.
+        needs_loop = job.is_async or job.is_workflow or job.executed_at < now
+        if needs_loop and job not in possible_causes:
             job.delayed_s += min(delay_s, now - job.started_at)
+
+
+def _credit_gil_delay(worker: Worker, holders: Collection[WorkerJob], now: float) -> None:
+    """Count the whole hold of the GIL as a delay of every attempt, except one that is known to be the only holder."""
+    for job in worker.running_jobs:
+        is_only_holder = list(holders) == [job]
+        if not is_only_holder and worker.has_neighbours:
+            job.delayed_s = max(job.delayed_s, min(worker.heartbeat.threads_silent_s, now - job.started_at))
 
 
 # --- Blame ---
@@ -165,10 +190,11 @@ def _record_delays(worker: Worker, now: float, elapsed_s: float) -> None:
 def blame_for_exit(worker: Worker) -> None:
     """Find the attempts that have ended a worker, unless the peer has killed it for a known fault."""
     jobs = [*worker.jobs.values(), *worker.stopping.values()]
-    has_known_cause = worker.kill_reason and (worker.evacuation_reason or any(job.next_group_size for job in jobs))
-    if not has_known_cause:
-        suspects = find_crashed(worker) or dict.fromkeys(worker.running_jobs)
-        _blame(worker, suspects, "was running when the worker ended")
+    is_blame_assigned = worker.evacuation_reason or any(job.next_group_size for job in jobs)
+    if worker.kill_reason and is_blame_assigned:
+        return
+    suspects = find_crashed(worker) or dict.fromkeys(worker.running_jobs)
+    _blame(worker, suspects, "was running when the worker ended")
 
 
 def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault: str) -> None:
@@ -179,18 +205,26 @@ def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault:
     [(job, activity)] = suspects.items()
     job.next_group_size = 1
     if job.fault == fault:
-        return
+        return  # Each check during a stall gets here, but the culprit is logged once.
     job.fault = fault
     if activity is not None:
         # A worker that is dead or cannot run any thread has dumped its stacks instead of sending them.
         is_dumped = worker.is_gil_held or worker.has_exited
         job.fault_stack = read_stack(worker, activity.thread) if is_dumped else worker.watch.loop_stack
-    task, handler = job.attempt.task, job.attempt.handler
-    log.error("culprit_found", task=task, handler=handler, fault=fault, pid=worker.pid, stack=job.fault_stack)
+    log.error(
+        "culprit_found",
+        task=job.attempt.task,
+        handler=job.attempt.handler,
+        fault=fault,
+        pid=worker.pid,
+        stack=job.fault_stack,
+    )
 
 
 def _bisect(worker: Worker, suspects: Collection[WorkerJob]) -> None:
-    if not all(job.next_group_size for job in suspects):
+    """Halve the group in which the suspects run next, so that repeated losses end with the culprit alone."""
+    is_already_logged = all(job.next_group_size for job in suspects)
+    if not is_already_logged:
         handlers = sorted({job.attempt.handler for job in suspects})
         log.warning("culprit_unknown", pid=worker.pid, suspects=len(suspects), handlers=handlers)
     for job in suspects:

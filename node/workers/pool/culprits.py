@@ -30,11 +30,13 @@ def find_jobs(worker: Worker, activities: Iterable[Activity]) -> dict[WorkerJob,
 
 def find_crashed(worker: Worker) -> dict[WorkerJob, Activity]:
     """Return the attempts that may have ended a worker: that of the crashing thread, or else those executing."""
-    activities, thread = worker.state.activities(), worker.state.crashed_thread()
+    activities = worker.state.activities()
+    thread = worker.state.crashed_thread()
     if thread is None:
         return find_jobs(worker, activities)
     on_thread = [activity for activity in activities if activity.thread == thread]
-    return find_jobs(worker, sorted(on_thread, key=lambda activity: activity.since)[-1:])
+    on_thread.sort(key=lambda activity: activity.since)
+    return find_jobs(worker, on_thread[-1:])  # If the thread has several activities, the newest one was executing.
 
 
 def read_stack(worker: Worker, thread: int | None) -> str:
@@ -45,7 +47,7 @@ def read_stack(worker: Worker, thread: int | None) -> str:
 def describe_location(stack: str) -> str:
     """Summarize the application's innermost frames in a formatted stack, for the short text of an event."""
     frames = re.findall(r'^  File "(.*)", line (\d+), in (.*)$', stack, re.MULTILINE)
-    own_frames = [frame for frame in frames if not frame[0].startswith(LIBRARY_DIRECTORIES)]
-    frames = (own_frames or frames)[-FRAMES_IN_REASON:]
+    application_frames = [frame for frame in frames if not frame[0].startswith(LIBRARY_DIRECTORIES)]
+    frames = (application_frames or frames)[-FRAMES_IN_REASON:]
     places = [f"{function} ({PurePath(path).name}:{line})" for path, line, function in reversed(frames)]
     return f" in {', called from '.join(places)}" if places else ""

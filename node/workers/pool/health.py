@@ -5,6 +5,7 @@ Invariants:
 - Time in which the peer itself was frozen or starved does not count as time in which the worker was stalled.
 """
 
+import time
 from collections.abc import Iterable
 
 from quorate.node.system.host import process_cpu_s, thread_usage
@@ -20,8 +21,25 @@ CPU_SAMPLE_S = 0.04
 """The shortest period over which the use of the CPU is measured."""
 BUSY_START_CPU = 0.02
 """A starting worker that uses this share of a core is making progress."""
+BUSY_START_WEIGHT = 0.1
+"""While a starting worker computes, only this share of the time counts as waiting."""
 COMPUTING_CPU = 0.1
 """A thread that uses this share of a core is computing. It is far below 1 because the host may be busy."""
+
+
+class StartProgress:
+    """How far a worker has come until it is ready."""
+
+    def __init__(self) -> None:
+        self.began_at = time.monotonic()
+        self.step = "starting its process"
+        """What the worker is doing. It continues the sentence "the worker is"."""
+        self.waited_s = 0.0
+        """How long the worker has been starting. Computing counts less than waiting, because it is rarely a hang."""
+        self.is_logged_as_slow = False
+
+    def add_wait(self, elapsed_s: float, *, is_computing: bool) -> None:
+        self.waited_s += elapsed_s * (BUSY_START_WEIGHT if is_computing else 1.0)
 
 
 class HeartbeatWatch:
@@ -102,7 +120,8 @@ class GilHold:
         synchronous handlers and steps may make.
         """
         self.is_examined = True
-        computing, asleep = [], []
+        computing = []
+        asleep = []
         for activity, before in self._usage.items():
             usage = thread_usage(self._pid, activity.native_id)
             if usage.cpu_s - before.cpu_s >= COMPUTING_CPU * (now - self.began_at):
@@ -126,9 +145,11 @@ class ActivityWatch:
         self.is_delaying = False
         """Whether the worker was holding up its attempts at the latest check."""
         self.gil_hold: GilHold | None = None
+        """The measurement of the threads, while the GIL is held."""
         self._state = state
 
     def sample(self, elapsed_s: float) -> None:
+        """Read the activities. The event loop is blocked if it is in the same one as at the previous call."""
         self.activities = self._state.activities()
         on_loop = next((each for each in self.activities if each.kind == ActivityKind.LOOP), None)
         is_blocked = on_loop is not None and on_loop == self.on_loop

@@ -1,6 +1,7 @@
 """A peer's worker pool, which assigns attempts to workers and reports their outcomes.
 
-Estimates of how long handlers take decide how many attempts to prefetch and which ones need a core.
+`assignment` has the rules for choosing a worker. `WorkerSupervisor` starts and replaces the workers, and `Containment`
+responds when an attempt stalls or ends a shared one. An attempt that is *returned* goes back to the cluster's queue.
 
 Invariants:
 - Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
@@ -16,13 +17,11 @@ Invariants:
 import asyncio
 import math
 import time
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from functools import partial
 
 import msgspec
-import structlog
 
 from quorate.consensus.protocol.commands import Acquire, AppendJournal, Refused, Release, Unknown, Withdraw
 from quorate.consensus.protocol.handler_rpc import (
@@ -47,13 +46,14 @@ from quorate.node.workers.pool import assignment
 from quorate.node.workers.pool.assignment import Candidates, Capacity, StartMode
 from quorate.node.workers.pool.containment import MAX_EXTENSION_S, Containment, blame_for_exit, requeue_lost
 from quorate.node.workers.pool.culprits import describe_location
+from quorate.node.workers.pool.estimates import MAX_PREFETCH, HandlerEstimate
 from quorate.node.workers.pool.health import SATURATED_CPU, STALL_S
 from quorate.node.workers.pool.local_worker import RegistryLoader
+from quorate.node.workers.pool.notices import PendingNotices
 from quorate.node.workers.pool.supervisor import EXIT_WAIT_S, WorkerSupervisor, wait_until
 from quorate.node.workers.pool.worker import Worker, WorkerJob
 from quorate.node.workers.pool.workflow_cache import CachedWorkflows
 from quorate.node.workers.protocol.messages import (
-    DELIVERIES_MAX,
     STUCK_STEP,
     AttemptFinished,
     AttemptInterrupted,
@@ -81,54 +81,11 @@ from quorate.scheduling.model.task import (
     TaskError,
     TaskId,
 )
-from quorate.scheduling.model.types import trace_log_fields
-
-MEAN_WEIGHT = 1 / 8
-CPU_BOUND_MS = 5.0
-"""A handler that uses this much CPU time is worth a core of its own. This is Python's default GIL switch interval."""
-PREFETCH_MS = 10.0
-"""Milliseconds of work to claim in advance for each thread.
-
-This keeps threads busy while the next claim is being committed, but is small enough to leave work for idle peers.
-"""
-MAX_PREFETCH = 256
-SHORT_WORK_MS = 25.0
-"""The run time of the tasks that a peer keeps for itself when it accepts them. Any more work is spread."""
-MAX_SHORT_TASKS = 32
-OVERDUE_MS = 10.0
-"""An attempt that exceeds its estimate by this much is long. It is less than the time for which clients hold calls."""
-
-
-@dataclass(slots=True)
-class HandlerEstimate:
-    """Exponentially weighted moving averages of elapsed and CPU time, initialized with the first sample."""
-
-    ran_ms: float | None = None
-    cpu_ms: float = 0.0
-
-    def add(self, ran_ms: float, cpu_ms: float) -> None:
-        if self.ran_ms is None:
-            self.ran_ms, self.cpu_ms = ran_ms, cpu_ms
-        else:
-            self.ran_ms += MEAN_WEIGHT * (ran_ms - self.ran_ms)
-            self.cpu_ms += MEAN_WEIGHT * (cpu_ms - self.cpu_ms)
-
-    @property
-    def may_need_core(self) -> bool:
-        """Whether the handler is CPU-bound, or has not finished on this peer yet."""
-        return self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS
-
-    @property
-    def short_count(self) -> int:
-        """The number of attempts that together still count as short. It is 0 for an unknown or CPU-bound handler."""
-        if self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS:
-            return 0
-        return int(SHORT_WORK_MS / max(self.ran_ms, SHORT_WORK_MS / MAX_SHORT_TASKS))
-
 
 BUSY_CHECK_S = 0.05
+"""The interval between checks while there are attempts."""
 RECOVERY_CHECK_S = 0.25
-"""Intervals between checks while there are attempts, and while a worker is starting, stopping or silent."""
+"""The interval between checks without attempts, while a worker is starting, stopping or silent."""
 NO_PROGRESS_S = 1.0
 """Attempts that wait for a thread are returned to the cluster if no attempt has finished for this long."""
 WORKER_WAIT_S = 1.0
@@ -144,14 +101,10 @@ CANCEL_GRACE_S = 2.0
 """At shutdown, handlers that have not finished in time are cancelled and have this long to react."""
 SIGNAL_GRACE_S = 1.0
 """Time for a stop signal that reached a worker to reach the peer too."""
-FAILURES_MAX = 1_000
-"""The number of failures, each with a truncated error, that may wait for a worker. The peer logs any others itself."""
 NO_ESTIMATE = HandlerEstimate()
 
 OnDone = Callable[[TaskId, int, AttemptOutcome | Stopping], None]
 RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
-
-log = structlog.get_logger("quorate.workers")
 
 
 @dataclass(eq=False, repr=False)
@@ -185,27 +138,31 @@ class WorkerPool:
         self.supervisor = WorkerSupervisor(
             self.sources, self.settings, self.load_local, self.clock, self, self.needs_shared_worker
         )
-        self._containment = Containment(self.supervisor, self.clock, self.settings.unresponsive_s, self.on_attempt_lost)
+        self._containment = Containment(
+            self.supervisor, self.clock, self.settings.unresponsive_s, self._on_attempt_lost
+        )
         self.workflows = CachedWorkflows(self.settings)
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[tuple[TaskId, int], WorkerJob] = {}
         """Attempts whose outcome has not been reported yet, in the order in which `progress_at` was set."""
         self._queue: list[WorkerJob] = []
         """Attempts that have no worker yet."""
-        self._deliveries: deque[OutboxDelivery] = deque(maxlen=DELIVERIES_MAX)
-        """Outbox deliveries that have not been sent to a worker yet."""
-        self._failures: deque[LogFailure] = deque()
-        """Failures that wait for a responsive worker to log them."""
         self._async_jobs = 0
+        """The number of `_jobs` that need no thread."""
+        self._notices = PendingNotices()
         self._awaiting_start: set[str] = set()
         """The handlers whose attempts were returned during a slow start. A new claim would only be returned again."""
         self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
-        self._overall = HandlerEstimate()
-        self._progress_at = self._checked_at = time.monotonic()
+        self._overall_estimate = HandlerEstimate()
+        """The estimate over all attempts that need a thread."""
+        self._progress_at = time.monotonic()
+        """The last time at which an attempt gave up its thread, or arrived while one was free."""
+        self._checked_at = time.monotonic()
         self._check_timer: asyncio.TimerHandle | None = None
         self._check_interval_s = RECOVERY_CHECK_S
-        self._dispatch_scheduled = False
+        self._is_dispatch_scheduled = False
         self._reported = asyncio.Event()
+        """Set after each outcome during a shutdown."""
 
     async def open(self, wait_s: float | None = None) -> None:
         """Start the first worker. See `WorkerSupervisor.start`."""
@@ -215,17 +172,14 @@ class WorkerPool:
     # --- The interface that the peer uses ---
 
     def start(self, attempt: Attempt) -> None:
+        """Queue an attempt. Its outcome reaches `on_done` later, even if the pool cannot accept it."""
         traits = self.supervisor.manifest.find(attempt.handler, attempt.version)
         if traits is None or self._unavailable_reason():
             self._loop.call_soon(self.on_done, attempt.task, attempt.fence, self._reject(attempt, traits))
             return
-        isolated = traits.isolated or (attempt.group_size == 1 and self.load_local is None)
-        shares_threads = not (isolated or traits.is_async)
-        may_need_core = shares_threads and self._estimates.get(attempt.handler, NO_ESTIMATE).may_need_core
-        job = WorkerJob(attempt, traits.is_async, isolated, may_need_core, traits.is_workflow)
-        job.is_isolated_suspect = isolated and not traits.isolated
+        job = self._create_job(attempt, traits)
         if self._thread_jobs < self.settings.max_threads:
-            self._progress_at = job.queued_at
+            self._progress_at = job.queued_at  # Time in which a thread was idle is not time without progress.
         self._jobs[job.key] = job
         self._async_jobs += not job.needs_thread
         self._queue.append(job)
@@ -233,7 +187,16 @@ class WorkerPool:
         if self._check_interval_s != BUSY_CHECK_S:
             self._schedule_check()
 
+    def _create_job(self, attempt: Attempt, traits: HandlerTraits) -> WorkerJob:
+        # A group of one is a culprit. An embedded peer keeps it in process, because a worker may lack its handler.
+        is_isolated_suspect = attempt.group_size == 1 and not traits.isolated and self.load_local is None
+        isolated = traits.isolated or is_isolated_suspect
+        uses_shared_thread = not isolated and not traits.is_async
+        may_need_core = uses_shared_thread and self._find_estimate(attempt.handler).may_need_core
+        return WorkerJob(attempt, traits.is_async, isolated, may_need_core, traits.is_workflow, is_isolated_suspect)
+
     def _reject(self, attempt: Attempt, traits: HandlerTraits | None) -> AttemptOutcome:
+        """Return the outcome of an attempt that cannot be queued. `traits` is None if its handler is unknown."""
         if traits is not None:
             return Returned(self._unavailable_reason(), has_started=False)
         if self.supervisor.manifest.find(attempt.handler) is not None:
@@ -244,9 +207,10 @@ class WorkerPool:
 
     def cancel(self, task: TaskId, fence: int) -> None:
         if (job := self._jobs.get((task, fence))) is not None:
-            self._signal(job, cancelled="cancelled")
+            self._cancel(job, "cancelled")
 
     def deliver(self, task: TaskId, fence: int, page: JournalPage) -> None:
+        """Pass new entries of a workflow's journal to its attempt."""
         if (job := self._jobs.get((task, fence))) is None:
             return
         if not job.started_at:  # The attempt may still move to another worker, which reads what this page omits.
@@ -265,15 +229,21 @@ class WorkerPool:
 
     def notify_lease_lost(self) -> None:
         for job in self._jobs.values():
-            self._signal(job, lost=True)
+            job.has_lost_lease = True
+            self._signal(job)
 
-    def _signal(self, job: WorkerJob, *, cancelled: str = "", lost: bool = False) -> None:
-        job.cancelled, job.lost = job.cancelled or cancelled, job.lost or lost
-        if job.cancelled:
+    def _cancel(self, job: WorkerJob, reason: str) -> None:
+        """Ask an attempt to stop. If it has been asked before, the first reason stays."""
+        job.cancel_reason = job.cancel_reason or reason
+        self._signal(job)
+
+    def _signal(self, job: WorkerJob) -> None:
+        """Tell an attempt's worker of its cancellation or of the lost lease. Without a worker, it is returned soon."""
+        if job.cancel_reason:
             job.stopped_at = min(job.stopped_at, self.clock.now())
             job.stuck_at = job.stopped_at + CLEANUP_S
         if job.worker is not None:
-            job.worker.send(SignalAttempt(job.slot, job.cancelled, job.lost))
+            job.worker.send(SignalAttempt(job.slot, job.cancel_reason, job.has_lost_lease))
         self._schedule_dispatch()
 
     # --- Capacity ---
@@ -289,10 +259,14 @@ class WorkerPool:
         if self._unavailable_reason():
             return 0
         async_slots = self.settings.max_async if self.supervisor.manifest.has_async else 0
-        return self.settings.max_threads + self._prefetch(self._overall) + async_slots
+        return self.settings.max_threads + self._count_prefetch(self._overall_estimate) + async_slots
 
     def slots_for(self, handler: str) -> int:
-        """Return how many attempts the pool may hold in total if the next one has this handler."""
+        """Return how many attempts the pool may hold in total if the next one has this handler.
+
+        That is the limit for the handler's kind of attempt, plus the attempts of the other kinds that the pool holds.
+        `ISOLATED_TASK` stands for any task that is isolated as a culprit.
+        """
         if self._unavailable_reason() or handler in self._awaiting_start:
             return 0
         traits = self.supervisor.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
@@ -303,33 +277,35 @@ class WorkerPool:
         slots = self._async_jobs + self.settings.max_threads
         if handler == ISOLATED_TASK:
             # Culprits tend to run until their timeout, so they get only half of the threads.
-            suspects = sum([job.is_isolated_suspect for job in self._jobs.values()])
-            return min(slots, len(self._jobs) - suspects + max(1, self.settings.max_threads // 2))
-        return slots if traits.isolated else slots + self._prefetch(self._estimates.get(handler, NO_ESTIMATE))
+            other_jobs = sum([not job.is_isolated_suspect for job in self._jobs.values()])
+            return min(slots, other_jobs + max(1, self.settings.max_threads // 2))
+        return slots if traits.isolated else slots + self._count_prefetch(self._find_estimate(handler))
 
     def short_slots_for(self, handler: str) -> int:
-        """Return how many attempts of a handler count as short. None does once an attempt here has proved long."""
+        """Return how many attempts of a handler count as short work, which the accepting peer keeps for itself.
+
+        The answer is 0 while any attempt here is overdue, because a handler that used to be short may now be slow.
+        """
         if (oldest := next(iter(self._jobs.values()), None)) is not None:
-            expected_ms = self._estimates.get(oldest.attempt.handler, NO_ESTIMATE).ran_ms or 0.0
-            if (time.monotonic() - oldest.progress_at) * 1000 > min(SHORT_WORK_MS, expected_ms + OVERDUE_MS):
+            elapsed_ms = (time.monotonic() - oldest.progress_at) * 1000
+            if self._find_estimate(oldest.attempt.handler).is_overdue(elapsed_ms):
                 return 0
-        return min(self._estimates.get(handler, NO_ESTIMATE).short_count, self.slots_for(handler))
+        return min(self._find_estimate(handler).short_count, self.slots_for(handler))
 
     @property
     def _thread_jobs(self) -> int:
         return len(self._jobs) - self._async_jobs
 
-    def _prefetch(self, estimate: HandlerEstimate) -> int:
-        """Return how many attempts to prefetch, or 0 if tasks are slow or their duration is unknown."""
-        if estimate.ran_ms is None:
-            return 0
-        threads = self.settings.max_threads
-        # Time without progress on any thread reveals slow tasks before the average does.
-        stalled_ms = (time.monotonic() - self._progress_at) * 1000 if self._thread_jobs >= threads else 0.0
-        pace_ms = max(estimate.ran_ms, stalled_ms, PREFETCH_MS / MAX_PREFETCH)
-        return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))
+    def _find_estimate(self, handler: str) -> HandlerEstimate:
+        return self._estimates.get(handler, NO_ESTIMATE)
+
+    def _count_prefetch(self, estimate: HandlerEstimate) -> int:
+        are_threads_busy = self._thread_jobs >= self.settings.max_threads
+        no_progress_ms = (time.monotonic() - self._progress_at) * 1000 if are_threads_busy else 0.0
+        return estimate.count_prefetch(self.settings.max_threads, no_progress_ms)
 
     def _unavailable_reason(self) -> str:
+        """Return why the pool accepts no attempt now, or "" if it does."""
         if self.supervisor.is_stopping:
             return "draining"
         if len(self._jobs) >= self.max_jobs:
@@ -340,32 +316,46 @@ class WorkerPool:
 
     def _schedule_dispatch(self) -> None:
         """Assign attempts and send messages in the next iteration of the event loop, as one batch per worker."""
-        if not self._dispatch_scheduled:
-            self._dispatch_scheduled = True
+        if not self._is_dispatch_scheduled:
+            self._is_dispatch_scheduled = True
             self._loop.call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        self._dispatch_scheduled = False
-        workers, max_threads = self.supervisor.workers, self.settings.max_threads
-        free_threads = max(0, max_threads - sum([worker.thread_limit for worker in workers]))
-        for worker in workers:
-            # Prefetched attempts have waited longer than those in the queue.
-            granted = min(free_threads, worker.thread_jobs - worker.thread_limit)
-            worker.thread_limit += granted
-            free_threads -= granted
+        self._is_dispatch_scheduled = False
+        free_threads = self._grant_threads_to_prefetched()
         if self._queue:
             self._assign_queue(free_threads)
-        if self._deliveries and (receiver := assignment.choose_shared(self.supervisor.serving(isolated=False))):
-            while self._deliveries:
-                receiver.send(self._deliveries.popleft())
-        if self._failures:
+        if self._notices.has_deliveries:
+            self._send_deliveries()
+        if self._notices.has_failures:
             self._send_failures()
-        hosts = [worker for worker in workers if worker.async_workflows and not worker.isolated]
-        spare_threads = max_threads - sum([worker.thread_limit for worker in workers]) if hosts else 0
-        for worker in hosts:
-            worker.step_limit = max(1, worker.thread_limit + spare_threads // len(hosts))
-        for worker in workers:
+        self._share_step_threads()
+        for worker in self.supervisor.workers:
             worker.flush()
+
+    def _count_free_threads(self) -> int:
+        return self.settings.max_threads - sum([worker.thread_limit for worker in self.supervisor.workers])
+
+    def _grant_threads_to_prefetched(self) -> int:
+        """Give the free threads to prefetched attempts, which have waited the longest. Return how many are left."""
+        free_threads = max(0, self._count_free_threads())
+        for worker in self.supervisor.workers:
+            prefetched = worker.thread_jobs - worker.thread_limit
+            granted = min(free_threads, prefetched)
+            worker.thread_limit += granted
+            free_threads -= granted
+        return free_threads
+
+    def _share_step_threads(self) -> None:
+        """Divide the free threads among the workers with async workflows, for their synchronous steps.
+
+        Each worker may run at least one such step, so that synchronous tasks cannot stop its workflows altogether.
+        """
+        workers = [worker for worker in self.supervisor.workers if worker.async_workflows and not worker.isolated]
+        if workers:
+            share = self._count_free_threads() // len(workers)
+            for worker in workers:
+                worker.step_limit = max(1, worker.thread_limit + share)
 
     def _assign_queue(self, free_threads: int) -> None:
         """Give each queued attempt a worker if possible, and start the workers that the others need."""
@@ -460,20 +450,21 @@ class WorkerPool:
         return True
 
     def _return_waiting(self, jobs: Iterable[WorkerJob], reason: str) -> None:
-        """Return those of the attempts that have not started to the cluster."""
-        returned = dict.fromkeys([job for job in list(jobs) if self._take_back(job)])
-        if returned:
-            # An attempt that has neither a worker nor a place in the queue waits in `_report_signalled_failure`.
-            unstarted = set(self._queue)
-            self._queue = [job for job in self._queue if job not in returned]
-            for job in returned:
-                self._report(job, Returned(job.stop_reason or reason, has_started=job not in unstarted))
+        """Return to the cluster those of the attempts that no worker is running."""
+        returned = dict.fromkeys([job for job in list(jobs) if self._take_back(job)])  # This is an ordered set.
+        if not returned:
+            return
+        # An attempt that has neither a worker nor a place in the queue has run, and waits for `SIGNAL_GRACE_S`.
+        unstarted = set(self._queue)
+        self._queue = [job for job in self._queue if job not in returned]
+        for job in returned:
+            self._report(job, Returned(job.stop_reason or reason, has_started=job not in unstarted))
 
     # --- Events from the supervisor ---
 
     def on_workers_changed(self) -> None:
         if self._check_interval_s == IDLE_INTERVAL_S and not self.supervisor.is_stopping and not self.is_idle:
-            self._schedule_check()
+            self._schedule_check()  # The pool is no longer idle, and must not wait for its slow timer.
         self._dispatch()
 
     def on_worker_ready(self) -> None:
@@ -483,26 +474,49 @@ class WorkerPool:
         self._estimates.clear()
         self.manifest_listener()
 
+    def on_message(self, worker: Worker, message: FromWorker) -> None:
+        """Handle a worker's message. One about an attempt that the worker no longer holds is ignored."""
+        match message:
+            case AttemptFinished():
+                self._on_finished(worker, message)
+            case HandlerRequest():
+                self._on_request(worker, message)
+            case LogGrown(log_id, size_bytes):
+                self.log_size_listener(log_id, size_bytes)
+            case ProgressUpdate(task, fence) if (job := self._jobs.get((task, fence))) and job.worker is worker:
+                job.progress = message.progress
+            case AttemptStack(slot) if job := worker.jobs.get(slot):
+                self._on_stack(worker, job, message)
+            case AttemptInterrupted(slot):
+                self._on_interrupted(worker, slot)
+            case ThreadRefused():
+                self.workflows.on_thread_refused(worker)
+
+    def on_worker_lost(self, worker: Worker, description: str) -> None:
+        """Report the attempts that a worker had started, and queue its other attempts again."""
+        self.workflows.on_worker_lost(worker)
+        if not self.supervisor.is_stopping and not worker.has_lost_server:
+            blame_for_exit(worker)
+        self._release_stopping(worker)
+        for job in list(worker.jobs.values()):
+            if not self._take_back(job):
+                self._on_attempt_lost(job, f"the worker process {description}")
+
+    # --- Finished attempts ---
+
     def _on_finished(self, worker: Worker, message: AttemptFinished) -> None:
         job = worker.release_slot(message.slot)
         if job is None:
-            return
+            return  # The pool has taken the attempt back, or has already reported it.
         self._awaiting_start.discard(job.attempt.handler)  # The next attempt can take this one's place.
         if message.workflow is not None:
             self.workflows.on_finished(job, worker, message.workflow)
-        outcome = self._end_at_timeout(job) if job.cancelled == "timeout" else message.outcome
-        if _may_have_timed_out_in_stall(job, outcome):
-            outcome = Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", worker.half_size)
-        elif isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
-            outcome = Returned(outcome.reason, worker.half_size)  # Any attempt may have cancelled this one.
         if message.ran_ms:
             self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
-        if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
-            # User code could have bypassed the validation in the worker.
-            denial = verify_child_effects(job.attempt, self.settings.staging, outcome.staged, outcome.effects)
-            if denial:
-                outcome = self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
-        if job.cancelled or not (message.signalled and isinstance(outcome, Failed)):
+        outcome = self._review_outcome(worker, job, message.outcome)
+        # A service manager signals every process, and a handler then fails because its child process has ended.
+        may_have_failed_by_signal = message.signalled and not job.cancel_reason
+        if not may_have_failed_by_signal or not isinstance(outcome, Failed):
             self._report(job, outcome)
         elif self.supervisor.is_stopping:
             self._report(job, Returned("draining"))
@@ -510,11 +524,30 @@ class WorkerPool:
             # If the peer begins to stop in the meantime, `drain` requeues the attempt.
             self._loop.call_later(SIGNAL_GRACE_S, self._report_signalled_failure, job, outcome)
 
+    def _review_outcome(self, worker: Worker, job: WorkerJob, outcome: AttemptOutcome) -> AttemptOutcome:
+        """Return the outcome that a worker has sent, or the one that replaces it because the peer knows more."""
+        if job.cancel_reason == "timeout":
+            outcome = self._decide_timeout_outcome(job)
+        if _may_have_timed_out_in_stall(job, outcome):
+            return _requeue_delayed(job, worker.bisected_group_size)
+        if isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
+            # Another handler has cancelled this attempt's asyncio task, and it may have been any in the worker.
+            return Returned(outcome.reason, worker.bisected_group_size)
+        if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
+            # User code could have bypassed the validation in the worker.
+            denial = verify_child_effects(job.attempt, self.settings.staging, outcome.staged, outcome.effects)
+            if denial:
+                return self._fail(job.attempt, TaskError("StagedRefused", denial, "forbidden"), outcome.ran_ms)
+        return outcome
+
     def _report_signalled_failure(self, job: WorkerJob, failure: Failed) -> None:
         """Treat a signal that was not a shutdown like a crash, because the handler itself may send it every time."""
-        if self._jobs.get(job.key) is job:
-            is_suspect = job.attempt.fence and not job.isolated
-            self._report(job, Returned("the worker process received a signal", group_size=1) if is_suspect else failure)
+        if self._jobs.get(job.key) is not job:
+            return
+        if job.isolated or job.is_offline:
+            self._report(job, failure)
+        else:
+            self._report(job, Returned("the worker process received a signal", group_size=1))
 
     def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
         handler = job.attempt.handler
@@ -525,96 +558,112 @@ class WorkerPool:
                 self._stop_waiting_for_core(handler)
         if job.needs_thread:
             self._progress_at = time.monotonic()
-            self._overall.add(ran_ms, cpu_ms)
+            self._overall_estimate.add(ran_ms, cpu_ms)
         self._estimates[handler].add(ran_ms, cpu_ms)
 
     def _stop_waiting_for_core(self, handler: str) -> None:
-        for waiting in self._queue:
-            waiting.may_need_core &= waiting.attempt.handler != handler
+        """Let the queued attempts of a handler share a worker, because it has turned out not to be CPU-bound."""
+        for job in self._queue:
+            if job.attempt.handler == handler:
+                job.may_need_core = False
+
+    # --- Requests of handlers ---
 
     def _on_request(self, worker: Worker, message: HandlerRequest) -> None:
+        """Check a handler's request, and pass it to the peer."""
+
         def reply(response: RpcResponse) -> None:
             worker.send(HandlerResponse(message.number, response))
             self._schedule_dispatch()
 
-        def reply_to_write(job: WorkerJob, response: RpcResponse) -> None:
-            self._note_progress(job, time.monotonic())
+        request = message.request
+        job = self._find_requesting_job(worker, message.task, message.fence)
+        if job is None:
+            reply(Refused("stale_fence", "the handler's context can no longer be used, because this attempt has ended"))
+        elif denial := verify_child_request(job.attempt, self.settings.staging, request):
+            reply(Refused("forbidden", denial, "namespace"))
+        elif isinstance(request, AppendJournal):
+            self._write_journal(job, request, reply)
+        else:
+            self.request_listener(_bind_to_attempt(job.attempt, request), reply)
+
+    def _find_requesting_job(self, worker: Worker, task: TaskId, fence: int) -> WorkerJob | None:
+        """Return the attempt that a request names, or None if the worker may not act for it."""
+        job = self._jobs.get((task, fence))
+        if job is None and fence:
+            # A stopping attempt may still release its locks. The cluster rejects its other writes.
+            job = next((each for each in worker.stopping.values() if each.key == (task, fence)), None)
+        if job is None:
+            return None
+        is_stopping = job.worker is None and bool(job.cancel_reason)
+        return job if job.worker is worker or is_stopping else None
+
+    def _write_journal(self, job: WorkerJob, write: AppendJournal, reply: Callable[[RpcResponse], None]) -> None:
+        """Pass on a workflow's write. The attempt's timeout does not run during a write, and restarts after it."""
+
+        def on_written(response: RpcResponse) -> None:
+            self._set_progress(job, time.monotonic())
             reply(response)
 
-        job = self._jobs.get((message.task, message.fence))
-        if job is None and message.fence:
-            # A stopping attempt may still release its locks. The cluster rejects its other writes.
-            job = next((each for each in worker.stopping.values() if each.key == (message.task, message.fence)), None)
-        if job is None or job.worker not in (worker, None) or (job.worker is None and not job.cancelled):
-            reply(Refused("stale_fence", "the handler's context can no longer be used, because this attempt has ended"))
-        elif denial := verify_child_request(job.attempt, self.settings.staging, message.request):
-            reply(Refused("forbidden", denial, "namespace"))
-        elif isinstance(message.request, AppendJournal):
-            self._note_progress(job, math.inf)
-            job.step_timeout_ms, job.delayed_s = message.request.step_timeout_ms, 0.0
-            self.request_listener(_bind_to_attempt(job.attempt, message.request), partial(reply_to_write, job))
-        else:
-            self.request_listener(_bind_to_attempt(job.attempt, message.request), reply)
+        self._set_progress(job, math.inf)
+        job.step_timeout_ms = write.step_timeout_ms
+        job.delayed_s = 0.0
+        self.request_listener(_bind_to_attempt(job.attempt, write), on_written)
 
-    def _note_progress(self, job: WorkerJob, at: float) -> None:
+    def _set_progress(self, job: WorkerJob, at: float) -> None:
         if self._jobs.get(key := job.key) is job:
             job.progress_at = at
-            self._jobs[key] = self._jobs.pop(key)
+            self._jobs[key] = self._jobs.pop(key)  # `short_slots_for` expects the oldest progress first.
 
-    def on_message(self, worker: Worker, message: FromWorker) -> None:
-        match message:
-            case AttemptFinished():
-                self._on_finished(worker, message)
-            case ThreadRefused():
-                self.workflows.on_thread_refused(worker)
-            case HandlerRequest():
-                self._on_request(worker, message)
-            case LogGrown(log_id, size_bytes):
-                self.log_size_listener(log_id, size_bytes)
-            case ProgressUpdate(task, fence) if (job := self._jobs.get((task, fence))) and job.worker is worker:
-                job.progress = message.progress
-            case AttemptStack(slot, reason, stack) if job := worker.jobs.get(slot):
-                job.cancelled, job.stack = job.cancelled or reason, stack
-                job.stuck_at = self.clock.now() + (0.0 if reason == STUCK_STEP else CLEANUP_S)
-                self._report_stopping(worker, job)
-            case AttemptInterrupted(slot):
-                self.supervisor.drain(worker, "a handler was interrupted")
-                if job := worker.jobs.get(slot) or worker.stopping.get(slot):
-                    job.stuck_at = self.clock.now() + CLEANUP_S
-                for waiting in list(worker.jobs.values()) if worker.is_draining else ():
-                    self._take_back(waiting)
+    # --- Stopping and lost attempts ---
 
-    def on_worker_lost(self, worker: Worker, description: str) -> None:
-        self.workflows.on_worker_lost(worker)
-        if not self.supervisor.is_stopping and not worker.has_lost_server:
-            blame_for_exit(worker)
-        self._release_stopping(worker)
-        for job in list(worker.jobs.values()):
-            if not self._take_back(job):
-                self.on_attempt_lost(job, f"the worker process {description}")
+    def _on_stack(self, worker: Worker, job: WorkerJob, message: AttemptStack) -> None:
+        """Report an attempt as stopping. The worker may have stopped it by itself, for example for a lost lease."""
+        job.cancel_reason = job.cancel_reason or message.reason
+        job.stack = message.stack
+        cleanup_s = 0.0 if message.reason == STUCK_STEP else CLEANUP_S  # A stuck step has already had that time.
+        job.stuck_at = self.clock.now() + cleanup_s
+        self._report_stopping(worker, job)
 
-    def on_attempt_lost(self, job: WorkerJob, reason: str) -> None:
+    def _on_interrupted(self, worker: Worker, slot: int) -> None:
+        """Drain a worker, because an exception at an arbitrary line may have left shared state inconsistent."""
+        self.supervisor.drain(worker, "a handler was interrupted")
+        if job := worker.jobs.get(slot) or worker.stopping.get(slot):
+            job.stuck_at = self.clock.now() + CLEANUP_S
+        if worker.is_draining:  # A worker in this process cannot be replaced, and keeps its queue.
+            for waiting in list(worker.jobs.values()):
+                self._take_back(waiting)
+
+    def _on_attempt_lost(self, job: WorkerJob, reason: str) -> None:
         """Report a started attempt that can execute no more code, because its worker has ended or abandoned it."""
         assert job.worker is not None
         ran_ms = round((time.monotonic() - job.started_at) * 1000)
         is_at_fault = job.isolated and not job.worker.has_lost_server
         job.worker.detach(job)
-        if job.cancelled == "timeout" and not job.was_cut_short and (job.isolated or not job.attempt.fence):
-            self._report(job, self._end_at_timeout(job))
-        elif (is_stopped := job.stop_reason not in ("", "timeout")) or self.supervisor.is_stopping:
-            self._report(job, Returned(job.stop_reason if is_stopped else "draining"))
+        has_timed_out = job.cancel_reason == "timeout" and not job.has_timed_out_in_stall
+        # In a shared worker, the cause may be a neighbour. Such an attempt is requeued below, if there is a quorum.
+        if has_timed_out and (job.isolated or job.is_offline):
+            self._report(job, self._decide_timeout_outcome(job))
+        elif job.stop_reason not in ("", "timeout"):
+            self._report(job, Returned(job.stop_reason))
+        elif self.supervisor.is_stopping:
+            self._report(job, Returned("draining"))
         elif is_at_fault:
             error = TaskError("ProcessDied", reason + describe_location(job.fault_stack), traceback=job.fault_stack)
             self._report(job, self._fail(job.attempt, error, ran_ms))
-        elif job.attempt.fence:
-            self._report(job, requeue_lost(job, reason))
+        elif job.is_offline:
+            self._restart_offline(job)
         else:
-            # The attempt runs without a quorum, so the cluster can neither requeue it nor record a suspicion.
-            self._forget(job)
-            group_size = job.next_group_size or job.attempt.group_size
-            self.start(msgspec.structs.replace(job.attempt, group_size=group_size))
+            self._report(job, requeue_lost(job, reason))
+
+    def _restart_offline(self, job: WorkerJob) -> None:
+        """Run a lost attempt again here. Without a quorum, the cluster can neither requeue it nor record a suspect."""
+        self._forget(job)
+        group_size = job.next_group_size or job.attempt.group_size
+        self.start(msgspec.structs.replace(job.attempt, group_size=group_size))
 
     def _release_stopping(self, worker: Worker) -> None:
+        """Report the final outcomes of a worker's stopping attempts, whose handlers the pool no longer waits for."""
         while worker.stopping:
             _, job = worker.stopping.popitem()
             self._report(job, job.timeout_outcome or Returned(job.stop_reason))
@@ -628,6 +677,7 @@ class WorkerPool:
             self._reported.set()
 
     def _forget(self, job: WorkerJob) -> None:
+        """Stop counting an attempt, unless that happened when it was reported as stopping."""
         if self._jobs.get(key := job.key) is job:
             del self._jobs[key]
             self._async_jobs -= not job.needs_thread
@@ -637,147 +687,161 @@ class WorkerPool:
         worker.detach(job)
         worker.stopping[job.slot] = job
         self._forget(job)
-        if job.cancelled == "timeout":
-            job.timeout_outcome = self._end_at_timeout(job)
+        if job.cancel_reason == "timeout":
+            job.timeout_outcome = self._decide_timeout_outcome(job)
         self.on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout_outcome))
 
-    def _end_at_timeout(self, job: WorkerJob) -> Failed | Returned:
+    def _decide_timeout_outcome(self, job: WorkerJob) -> Failed | Returned:
+        """Return the outcome of an attempt that was stopped at its timeout."""
         if job.timeout_outcome is not None:
-            return job.timeout_outcome
-        if job.was_cut_short:
-            return Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", job.next_group_size)
+            return job.timeout_outcome  # It was reported and logged with `Stopping`, and must not change.
+        if job.has_timed_out_in_stall:
+            return _requeue_delayed(job, job.next_group_size)
         return self._fail(job.attempt, timeout_error(job.attempt, job.stack), job.attempt.timeout_ms)
 
     def _fail(self, attempt: Attempt, error: TaskError, ran_ms: int = 0) -> Failed:
+        """Log a failure that the pool has detected, and return it as an outcome."""
         self.log_failure(LogFailure(attempt.task, attempt.handler, attempt.attempt, error, attempt.trace))
         return Failed(error, ran_ms)
 
+    # --- Messages for any shared worker ---
+
     def log_failure(self, failure: LogFailure) -> None:
         """Have a shared worker log a failure that the peer detected, so that error trackers receive it."""
-        self._failures.append(failure)
-        self._log_failures_here(keep=FAILURES_MAX)
+        self._notices.add_failure(failure)
         self._schedule_dispatch()
-
-    def _send_failures(self) -> None:
-        if self.problem or self.supervisor.is_stopping:
-            self._log_failures_here()
-        # A silent worker may be stuck, and would then lose the messages. It may also be idle, and will then beat soon.
-        workers = [
-            worker for worker in self.supervisor.serving(isolated=False) if worker.heartbeat.silent_s < STALL_S / 2
-        ]
-        while workers and self._failures:
-            workers[0].send(self._failures.popleft())
-
-    def _log_failures_here(self, keep: int = 0) -> None:
-        while len(self._failures) > keep:
-            failure = self._failures.popleft()
-            error = f"{failure.error.type}: {failure.error.message}"
-            fields = {"task": failure.task, "handler": failure.handler, "attempt": failure.attempt, "error": error}
-            log.error("attempt_failed", **fields, **trace_log_fields(failure.trace))
 
     def report_outbox_delivery(self, delivery: OutboxDelivery) -> None:
         """Have a shared worker run the `on_outbox_delivery` hooks, as soon as one is available."""
-        if not self.supervisor.manifest.has_outbox_hooks:
-            return
-        if len(self._deliveries) == DELIVERIES_MAX:
-            log.warning("outbox_hook_skipped", task=self._deliveries[0].task, hint="no worker is available to run it")
-        self._deliveries.append(delivery)
-        self._schedule_dispatch()
+        if self.supervisor.manifest.has_outbox_hooks:
+            self._notices.add_delivery(delivery)
+            self._schedule_dispatch()
 
-    # --- Periodic checks ---
+    def _send_failures(self) -> None:
+        if self.problem or self.supervisor.is_stopping:
+            self._notices.log_failures_in_peer()  # No worker can be expected soon.
+            return
+        # A silent worker may be stuck, and would then lose the messages. It may also be idle, and will then beat soon.
+        for worker in self.supervisor.serving(isolated=False):
+            if worker.heartbeat.silent_s < STALL_S / 2:
+                self._notices.send_failures(worker)
+                return
+
+    def _send_deliveries(self) -> None:
+        if (worker := assignment.choose_shared(self.supervisor.serving(isolated=False))) is not None:
+            self._notices.send_deliveries(worker)
 
     def needs_shared_worker(self) -> bool:
         """Return whether an attempt or a message needs a shared worker."""
-        return bool(self._failures or self._deliveries) or any(not job.isolated for job in self._jobs.values())
+        has_notices = self._notices.has_failures or self._notices.has_deliveries
+        return has_notices or any(not job.isolated for job in self._jobs.values())
+
+    # --- Periodic checks ---
 
     @property
     def is_idle(self) -> bool:
         """Whether there is no attempt, and every worker is healthy."""
         if self._jobs or self.problem or self.supervisor.isolation_problem:
             return False
-        return all(
-            worker.serving and not worker.heartbeat.silent_s and not worker.stopping
-            for worker in self.supervisor.workers
-        )
+        workers = self.supervisor.workers
+        return all(worker.serving and not worker.heartbeat.silent_s and not worker.stopping for worker in workers)
 
     def _schedule_check(self) -> None:
+        """Restart the timer of `_check`, with the interval that suits the pool's current state."""
         if self._check_timer is not None:
             self._check_timer.cancel()
         if self.is_idle:
-            self._check_interval_s, delay_s = IDLE_INTERVAL_S, idle_delay_s(self._loop.time())
+            self._check_interval_s = IDLE_INTERVAL_S
+            delay_s = idle_delay_s(self._loop.time())
         else:
             if self._check_interval_s == IDLE_INTERVAL_S:
                 self.activity_listener()
-            self._check_interval_s = delay_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
+            self._check_interval_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
+            delay_s = self._check_interval_s
         self.clock.tick(delay_s)
         self._check_timer = self._loop.call_later(delay_s, self._check)
 
     def _check(self) -> None:
+        """Check the health of the workers, and the timeouts and waits of the attempts."""
         self._schedule_check()
         now = time.monotonic()
         # Time during which the peer itself was frozen or starved says nothing about its workers.
-        elapsed_s, self._checked_at = min(now - self._checked_at, RECOVERY_CHECK_S), now
+        elapsed_s = min(now - self._checked_at, RECOVERY_CHECK_S)
+        self._checked_at = now
         self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
-        self.supervisor.check(now, elapsed_s, sum([job.may_need_core for job in self._queue]))
+        self.supervisor.check(now, elapsed_s, waiting_for_core=sum([job.may_need_core for job in self._queue]))
         self._containment.check(now, elapsed_s)
         for worker in self.supervisor.workers:
-            self._check_jobs(worker, now)
-        self._limit_waits(now)
+            for job in list(worker.jobs.values()):
+                self._check_job(worker, job, now)
+        self._return_surplus(now)
+        self._return_unassigned(now)
         self.on_workers_changed()
 
-    def _limit_waits(self, now: float) -> None:
-        """Return the attempts that cannot start soon to the cluster, which does not count them."""
+    def _return_surplus(self, now: float) -> None:
+        """Return the prefetched attempts if the threads make no progress, or all waiting ones after a `problem`."""
         surplus = self._thread_jobs - self.settings.max_threads
         if self.problem:
             self._return_waiting(self._jobs.values(), "no_worker")
         elif surplus > 0 and now - self._progress_at >= NO_PROGRESS_S:
             waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
             self._return_waiting(waiting[-surplus:], "no_free_thread")
+
+    def _return_unassigned(self, now: float) -> None:
+        """Return the attempts that have waited too long for a worker, so that another peer can run them."""
         if self.supervisor.is_starting:
             late = [job for job in self._queue if job.has_waited(WORKER_WAIT_S, now)]
-            self._awaiting_start.update(
-                ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler for job in late
-            )
+            for job in late:
+                self._awaiting_start.add(ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler)
         else:
             late = [job for job in self._queue if job.has_waited(MAX_WAIT_S, now)]
             self._awaiting_start.clear()
         self._return_waiting(late, "no_worker")
 
-    def _check_jobs(self, worker: Worker, now: float) -> None:
-        for job in list(worker.jobs.values()):
-            started_at = job.started_at
-            if not started_at:
-                if worker.is_stalled or worker.is_draining or worker.evacuation_reason:
-                    self._take_back(job)
-                elif job.has_waited(MAX_WAIT_S, now):
-                    self._return_waiting([job], "no_free_thread")
-            elif job.cancelled:
-                if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
-                    self._stop_without_answer(worker, job, now)
-            elif job.is_due(now, min(job.delayed_s, MAX_EXTENSION_S)):
-                self._stop_at_timeout(worker, job)
-            elif job.may_need_core and not worker.cpu.is_saturated and started_at <= worker.cpu.measured_from:
-                # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
-                job.may_need_core = False
-                worker.core_jobs -= 1
-                self._stop_waiting_for_core(job.attempt.handler)
+    def _check_job(self, worker: Worker, job: WorkerJob, now: float) -> None:
+        started_at = job.started_at
+        if not started_at:
+            self._check_unstarted(worker, job, now)
+        elif job.cancel_reason:
+            if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
+                self._stop_without_answer(worker, job, now)
+        elif job.is_due(now, extension_s=min(job.delayed_s, MAX_EXTENSION_S)):
+            self._stop_at_timeout(worker, job)
+        elif job.may_need_core and not worker.cpu.is_saturated and started_at <= worker.cpu.measured_from:
+            # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
+            worker.release_core(job)
+            self._stop_waiting_for_core(job.attempt.handler)
+
+    def _check_unstarted(self, worker: Worker, job: WorkerJob, now: float) -> None:
+        """Move an attempt away from a worker that will not start it, or return it if it has waited too long."""
+        if worker.is_stalled or worker.is_draining or worker.evacuation_reason:
+            self._take_back(job)
+        elif job.has_waited(MAX_WAIT_S, now):
+            self._return_waiting([job], "no_free_thread")
 
     def _stop_at_timeout(self, worker: Worker, job: WorkerJob) -> None:
+        """Cancel an attempt that is due. If its neighbours have used up much of its time, it will be requeued."""
         if worker.is_gil_hold_unexamined:
             return  # Within two seconds, the worker recovers, or the attempt is credited with the delay.
-        job.was_cut_short = job.delayed_s >= MAX_EXTENSION_S
-        is_held_up = job.was_cut_short and worker.watch.is_delaying
-        if job.was_cut_short and not is_held_up:
-            job.next_group_size = worker.half_size  # An attempt that hangs must eventually be alone, and time out.
-        self._signal(job, cancelled="timeout")
-        if is_held_up and not worker.is_process and job.executed_at < self._checked_at:
+        job.has_timed_out_in_stall = job.delayed_s >= MAX_EXTENSION_S
+        is_still_delayed = job.has_timed_out_in_stall and worker.watch.is_delaying
+        if job.has_timed_out_in_stall and not is_still_delayed:
+            # The stall is over, so the attempt itself may hang. It must eventually be alone, and time out.
+            job.next_group_size = worker.bisected_group_size
+        self._cancel(job, "timeout")
+        is_executing = job.executed_at >= self._checked_at
+        if is_still_delayed and not worker.is_process and not is_executing:
             # The loop may stay blocked for long, and the worker cannot be killed. It cancels the attempt when it can.
             worker.detach(job)
-            self._report(job, self._end_at_timeout(job))
+            self._report(job, self._decide_timeout_outcome(job))
 
     def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
-        """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL."""
-        if worker.dumped_at < worker.state.thread_beat_at <= now - STACK_WAIT_S:
+        """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL.
+
+        One check asks the worker for a dump of its stacks, and a later one reads the attempt's stack from it.
+        """
+        thread_beat_at = worker.state.thread_beat_at
+        if thread_beat_at <= now - STACK_WAIT_S and worker.dumped_at < thread_beat_at:  # One dump per hold is enough.
             worker.dump_stacks(now)
         if now - worker.dumped_at >= BUSY_CHECK_S:
             threads = [activity.thread for activity in worker.state.activities() if activity.slot == job.slot]
@@ -796,11 +860,16 @@ class WorkerPool:
         self._return_waiting(self._jobs.values(), "draining")
         await wait_until(self._reported, self._is_drained, grace_s)
         for job in self._jobs.values():
-            self._signal(job, cancelled="draining")
+            self._cancel(job, "draining")
         await wait_until(self._reported, self._is_drained, CANCEL_GRACE_S)
         self._return_waiting(self._jobs.values(), "draining")
+        await self._give_up_running()
+
+    async def _give_up_running(self) -> None:
+        """Kill the worker processes that still run a handler. Report even the handlers that cannot be killed."""
         busy = [worker for worker in self.supervisor.workers if worker.jobs or worker.stopping]
-        for worker in (processes := [worker for worker in busy if worker.is_process]):
+        processes = [worker for worker in busy if worker.is_process]
+        for worker in processes:
             worker.kill("the peer is stopping")
         await wait_until(self._reported, self._is_drained, EXIT_WAIT_S if processes else 0.0)
         for worker in busy:
@@ -813,7 +882,7 @@ class WorkerPool:
     async def close(self, timeout_s: float) -> None:
         """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
         self.supervisor.begin_shutdown()
-        self._log_failures_here()
+        self._notices.log_failures_in_peer()
         if self._check_timer is not None:
             self._check_timer.cancel()
         await self.supervisor.stop(timeout_s)
@@ -822,17 +891,22 @@ class WorkerPool:
         return not self._jobs and not any(worker.stopping for worker in self.supervisor.workers)
 
 
+def _requeue_delayed(job: WorkerJob, group_size: int) -> Returned:
+    return Returned(f"other attempts blocked the worker for {job.delayed_s:.0f} s", group_size)
+
+
 def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> bool:
     """Return whether a neighbour may have used up a handler's own timeout, such as that of `asyncio.timeout`."""
-    if job.delayed_s < STALL_S or job.cancelled or job.is_workflow or not job.attempt.fence:
+    if job.delayed_s < STALL_S or job.cancel_reason or job.is_workflow or job.is_offline:
         return False
+    # With `retry_override`, the handler has chosen the outcome itself, for example by raising `Fail`.
     return isinstance(outcome, Failed) and not outcome.retry_override and "Timeout" in outcome.error.type
 
 
 def _bind_to_attempt(attempt: Attempt, request: RpcRequest) -> RpcRequest:
     """Overwrite the attempt identity in a request, so that a handler cannot act for an attempt of another worker."""
     if isinstance(request, GetValue | GetDefaults | AwaitGrant | FetchBlob | FindTask):
-        return request
+        return request  # These name no attempt.
     if isinstance(request, ReadJournal):
         return msgspec.structs.replace(request, task=attempt.task)
     if isinstance(request, Acquire | Release | Withdraw):

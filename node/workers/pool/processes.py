@@ -86,6 +86,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     def __init__(self, init: InitWorker, launch: Launcher, listener: WorkerListener) -> None:
         """Start the process. Raises OSError."""
+        # The worker gets its own copies of the descriptors, so the peer keeps only its end of the socket.
         with contextlib.ExitStack() as stack, contextlib.ExitStack() as on_error:
             memory_fd = create_memory_file()
             stack.callback(os.close, memory_fd)
@@ -104,6 +105,8 @@ class ProcessWorker(Worker, asyncio.Protocol):
         self._reader = FrameReader[FromWorker](msgspec.msgpack.Decoder(FromWorker))
         self._transport: asyncio.Transport | None = None
         self._congested = False
+        """Whether `SEND_BUFFER_BYTES` wait to be sent."""
+        # The event loop holds only a weak reference to a task.
         self._connecting = self._loop.create_task(self._loop.create_unix_connection(lambda: self, sock=own_end))
 
     @property
@@ -119,7 +122,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._congested = False
-        self._listener.on_messages(self, [])
+        self._listener.on_messages(self, [])  # This makes the pool assign the attempts that have waited for room.
 
     def data_received(self, data: bytes) -> None:
         if self._greeting is not None:
@@ -135,12 +138,13 @@ class ProcessWorker(Worker, asyncio.Protocol):
             self._listener.on_messages(self, messages)
 
     def _read_greeting(self, received: bytes) -> None:
+        """Check the bytes that have arrived so far. Send `InitWorker` only to a worker of the peer's own build."""
         assert self._transport is not None
         self._greeting = received
-        has_prefix = GREETING_PREFIX.startswith(received[: len(GREETING_PREFIX)])
+        has_prefix = GREETING_PREFIX.startswith(received[: len(GREETING_PREFIX)])  # It may still be incomplete.
         line, newline, _ = received[:GREETING_MAX_BYTES].partition(b"\n")
         if has_prefix and not newline and len(line) < GREETING_MAX_BYTES:
-            return
+            return  # The rest of the line has yet to arrive.
         build = line.removeprefix(GREETING_PREFIX).decode(errors="replace") if has_prefix else "an unknown build"
         if build == BUILD:
             self._greeting = None
@@ -159,6 +163,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
         self._await_exit()
 
     def _await_exit(self) -> None:
+        """Poll until the reaper has exited, and then report the worker's exit."""
         code = self._reaper.poll()
         if code is None:
             self._loop.call_later(EXIT_POLL_S, self._await_exit)
@@ -168,14 +173,19 @@ class ProcessWorker(Worker, asyncio.Protocol):
             with contextlib.suppress(OSError):
                 os.killpg(self._reaper.pid, signal.SIGKILL)
         description = f"was killed because {self.kill_reason}" if self.kill_reason else _describe_exit(code)
-        is_new_interpreter = not isinstance(self._reaper, ForkedReaper)
-        has_failed_early = self._greeting is not None and not self.kill_reason and 0 <= code < reaper.SIGNAL_EXIT_BASE
-        if is_new_interpreter and has_failed_early:
+        if self._has_failed_to_import(code):
             advice = "see its output in the peer's log, repair the installation and restart the peer"
             problem = f"the worker process {description} before it had imported Quorate; {advice}"
             self._listener.on_installation_faulty(self, problem)
         self._listener.on_exit(self, description)
         self.state.close()
+
+    def _has_failed_to_import(self, exit_code: int) -> bool:
+        """Return whether a new interpreter has exited by itself before its greeting, as after an `ImportError`."""
+        is_new_interpreter = not isinstance(self._reaper, ForkedReaper)
+        has_greeted = self._greeting is None
+        was_killed = bool(self.kill_reason) or not 0 <= exit_code < reaper.SIGNAL_EXIT_BASE
+        return is_new_interpreter and not has_greeted and not was_killed
 
     def _transmit(self, messages: list[ToWorker]) -> None:
         self.write(b"".join([encode_frame(message) for message in messages]))
@@ -190,7 +200,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     def _kill(self) -> None:
         self._reaper.send_signal(reaper.KILL_SIGNAL)
-        self._reaper.send_signal(signal.SIGCONT)
+        self._reaper.send_signal(signal.SIGCONT)  # A stopped reaper could not act on the first signal.
 
 
 class ForkedReaper:
@@ -205,11 +215,13 @@ class ForkedReaper:
         self._pending_signals: set[int] = set()
 
     def on_forked(self, pid: int) -> None:
+        """Record the process ID, and send the signals that have waited for it."""
         self.pid = pid
         for signum in self._pending_signals:
             self.send_signal(signum)
 
     def poll(self) -> int | None:
+        """Return the exit code if it is known. Otherwise ask the server, whose answer a later call returns."""
         if self.pid and self.exit_code is None and not self.is_collect_pending:
             self.is_collect_pending = True
             self._server.write(encode_frame(CollectWorker(self.pid)))
@@ -251,7 +263,7 @@ class ForkServer:
             case ForkFailed(problem):
                 log.error("fork_failed", problem=problem)
                 self._requested.popleft().exit_code = 1
-            case WorkerCollected(pid, None):
+            case WorkerCollected(pid, None):  # The process has not exited yet.
                 self._forked[pid].is_collect_pending = False
             case WorkerCollected(pid, exit_code):
                 self._forked.pop(pid).exit_code = exit_code
@@ -263,6 +275,7 @@ class ForkServer:
 
 
 def _describe_exit(code: int) -> str:
+    """Describe a reaper's exit code. It is negative if a signal has killed the reaper instead of the worker."""
     signum = -code if code < 0 else code - reaper.SIGNAL_EXIT_BASE
     if 0 < signum <= signal.SIGSYS:
         return f"was killed by {signal.Signals(signum).name}"

@@ -5,8 +5,8 @@ Suspects have shared workers of their own, which the other methods leave out unl
 
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
-  With `stops_last_worker`, that holds only while there is work, and at least every `REST_S` if there are start hooks.
-  An isolated worker that is kept ready takes the place of a shared one that was never used.
+  The peer may also *scale to zero* shared workers while it has no work for one. It does so with `stops_last_worker`,
+  and if it keeps an isolated worker ready and has never used the shared one.
 - A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
 - A worker is never killed because of a stopping handler while it runs a healthy attempt.
 - The number of workers is bounded by `max_workers`. A draining worker does not count, because it must not keep free
@@ -59,7 +59,7 @@ EXIT_WAIT_S = 1.0
 """Time that a killed worker has to exit."""
 SCHEDULE_SOON_S = 300.0
 """The last worker stays if a schedule is due this soon, because importing the application costs more than idling."""
-REST_S = 900.0
+START_HOOKS_INTERVAL_S = 900.0
 """How long a peer with start hooks stays without a worker.
 
 The hooks may start background work, such as the relay that delivers the submissions of a killed web process.
@@ -67,7 +67,7 @@ The hooks may start background work, such as the relay that delivers the submiss
 STOP_TIMEOUT_S = 10.0
 """Time allowed for the stop hooks of a worker that is replaced or no longer needed."""
 START_TIMEOUT_S = (20.0, 600.0)
-"""The first and the longest limit on `Worker.start_waited_s`. The limit doubles whenever a worker exceeds it."""
+"""The first and the longest limit on `StartProgress.waited_s`. The limit doubles whenever a worker exceeds it."""
 SLOW_START_S = 10.0
 """A warning is logged when a worker has been starting for this long."""
 RESTART_DELAY_S = (0.25, 10.0)
@@ -79,6 +79,8 @@ RESTART_REASONS = ("crashed", "killed", "start_failed", "recycled")
 
 Stopping an idle worker is not a restart.
 """
+_SENT_DURING_STALLS = (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused, LoopStack)
+"""A worker can send these messages while a handler blocks its event loop, so they do not count as heartbeats."""
 
 log = structlog.get_logger("quorate.workers")
 
@@ -100,6 +102,31 @@ class SupervisorListener(Protocol):
 
     def on_workers_changed(self) -> None:
         """Called after each batch of events, any of which may have made room for an attempt."""
+
+
+class RestartBackoff:
+    """The growing delay between starts, which keeps a worker that always fails from being restarted in a loop."""
+
+    def __init__(self) -> None:
+        self.delay_s = 0.0
+        """The latest delay. While it is not 0, a worker that dies before its first attempt has failed to start."""
+        self._retry_at = 0.0
+
+    @property
+    def is_waiting(self) -> bool:
+        return time.monotonic() < self._retry_at
+
+    def on_start_failed(self) -> None:
+        first_s, longest_s = RESTART_DELAY_S
+        self.delay_s = min(longest_s, max(first_s, 2 * self.delay_s))
+        self._retry_at = time.monotonic() + self.delay_s
+
+    def on_crash(self, *, was_used: bool) -> None:
+        """Allow an immediate restart. If the worker was never used, the next such crash counts as a failed start."""
+        self.delay_s = 0.0 if was_used else RESTART_DELAY_S[0]
+
+    def reset(self) -> None:
+        self.delay_s = 0.0
 
 
 class WorkerSupervisor:
@@ -138,21 +165,26 @@ class WorkerSupervisor:
         self._has_isolated_tasks = False
         """Whether the peer has run a task that asks for isolation."""
         self._overloaded_s = 0.0
-        self._lease_until = float("-inf")
-        self._first_result = asyncio.Event()
-        self._is_required = False
+        """How long all shared workers have been CPU-bound."""
+        self._lease_until = -math.inf
+        self._first_start = asyncio.Event()
+        """Set when the first worker has become ready or has failed."""
+        self._is_first_required = False
         """Whether a failed start prevents the peer from starting."""
         self._start_timeout_s = START_TIMEOUT_S[0]
         self._start_problem = ""
-        self._installation_problem = ""
+        """Why the latest start has failed, or "" if a worker has become ready since."""
         self._isolated_start_problem = ""
-        self._restart_delay_s = 0.0
-        self._restart_at = 0.0
-        self._served_at = float("-inf")
+        """The same for isolated workers only."""
+        self._installation_problem = ""
+        """Why new interpreters cannot serve this peer, or "" if the latest one had the peer's build."""
+        self._backoff = RestartBackoff()
+        self._served_at = -math.inf
         """The last time at which a shared worker was serving."""
-        self._is_resting = False
+        self._is_scaled_to_zero = False
         """Whether the last shared worker was stopped because it was idle, and no other has become ready since."""
-        self._changed = asyncio.Event()
+        self._exited = asyncio.Event()
+        """Set whenever a worker has ended."""
 
     async def start(self, wait_s: float | None) -> None:
         """Start the first worker, and wait up to `wait_s` for it. `check` retries a start that fails or hangs.
@@ -160,15 +192,15 @@ class WorkerSupervisor:
         Raises:
             HandlerModuleError: `wait_s` is None, which requires a worker, and the worker failed.
         """
-        self._is_required = wait_s is None
+        self._is_first_required = wait_s is None
         self._start_worker(isolated=False)
         await self.wait_for_first_start(wait_s)
-        if self._is_required:
+        if self._is_first_required:  # A worker that becomes ready clears the flag.
             raise HandlerModuleError(self._start_problem)
 
     async def wait_for_first_start(self, wait_s: float | None) -> None:
         """Wait until the first worker has started or failed, but at most `wait_s`."""
-        await wait_until(self._first_result, self._first_result.is_set, wait_s)
+        await wait_until(self._first_start, self._first_start.is_set, wait_s)
 
     def begin_shutdown(self) -> None:
         self.is_stopping = True
@@ -181,9 +213,9 @@ class WorkerSupervisor:
             elif worker.stop_deadline is None:
                 worker.stop(self._clock.now() + timeout_s)
         deadline = time.monotonic() + timeout_s
-        await wait_until(self._changed, lambda: not self.workers, timeout_s)
-        self._stop_unused_server(timeout_s)
-        await wait_until(self._changed, lambda: not self.workers, max(0.0, deadline - time.monotonic()))
+        await self._wait_for_exits(timeout_s)
+        self._stop_unused_server(timeout_s)  # The fork server can stop only after its workers.
+        await self._wait_for_exits(max(0.0, deadline - time.monotonic()))
         for worker in self.workers:
             if timeout_s:
                 self.kill(worker, "its stop hooks or other threads did not finish in time")
@@ -191,9 +223,13 @@ class WorkerSupervisor:
                 worker.kill("the peer is stopping")  # The worker had no time, so it is not at fault.
         if self._server is not None:
             self._server.process.kill("the peer is stopping")
-        await wait_until(self._changed, lambda: not self.workers, EXIT_WAIT_S)
+        await self._wait_for_exits(EXIT_WAIT_S)
+
+    async def _wait_for_exits(self, timeout_s: float) -> None:
+        await wait_until(self._exited, lambda: not self.workers, timeout_s)
 
     def set_lease(self, valid_until: float) -> None:
+        """Publish the end of the peer's lease to all current and future workers."""
         self._lease_until = valid_until
         for worker in self.workers:
             worker.state.set_lease(valid_until)
@@ -206,21 +242,27 @@ class WorkerSupervisor:
         if self._installation_problem:
             return self._installation_problem
         for worker in self.workers:
-            if not worker.is_process and len(worker.stopping) > MAX_STUCK_THREADS:
-                stuck = sum([self._clock.now() >= job.stuck_at for job in worker.stopping.values()])
-                if stuck > MAX_STUCK_THREADS:
-                    return f"{stuck} handlers are still running after a timeout or cancellation"
+            if not worker.is_process and (stuck := len(self._list_stuck(worker))) > MAX_STUCK_THREADS:
+                return f"{stuck} handlers are still running after a timeout or cancellation"
             if worker.serving and not (worker.isolated or worker.for_suspects):
                 return ""
+        return self._explain_missing_worker()
+
+    def _explain_missing_worker(self) -> str:
+        """Return why no shared worker is serving, or "" if that is intended or as brief as a replacement."""
         if self._start_problem:
             return f"a worker failed to start: {self._start_problem}"
         now = time.monotonic()
-        if self._is_resting or now - self._served_at <= self._settings.unresponsive_s:
+        if self._is_scaled_to_zero or now - self._served_at <= self._settings.unresponsive_s:
             return ""
         for worker in self.workers:
             if not worker.ready and not worker.isolated:
-                return f"a worker is still {worker.start_step} after {now - worker.created_at:.0f} s"
+                return f"a worker is still {worker.start.step} after {now - worker.start.began_at:.0f} s"
         return "no worker is responding"
+
+    def _list_stuck(self, worker: Worker) -> list[WorkerJob]:
+        """Return the stopping attempts whose handlers are no longer expected to stop."""
+        return [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_at]
 
     @property
     def draining(self) -> int:
@@ -233,6 +275,7 @@ class WorkerSupervisor:
         return self._count_startable(isolated=False) <= 1
 
     def _count_startable(self, *, isolated: bool) -> int:
+        """Return how many more workers of one kind `max_workers` allows."""
         used = sum([worker.isolated == isolated and not worker.is_draining for worker in self.workers])
         return self._settings.max_workers - used
 
@@ -243,11 +286,17 @@ class WorkerSupervisor:
     @property
     def isolation_problem(self) -> str:
         """The reason why the peer cannot run isolated attempts, or "" if it has a worker for them or can start one."""
-        return "" if not self._isolated_start_problem or self.serving(isolated=True) else self._isolated_start_problem
+        if self._isolated_start_problem and not self.serving(isolated=True):
+            return self._isolated_start_problem
+        return ""
 
     def serving(self, *, isolated: bool, for_suspects: bool = False) -> list[Worker]:
-        kind = isolated, for_suspects
-        return [worker for worker in self.workers if worker.serving and (worker.isolated, worker.for_suspects) == kind]
+        """Return the workers of one kind that may receive attempts, oldest first."""
+        return [
+            worker
+            for worker in self.workers
+            if worker.serving and worker.isolated == isolated and worker.for_suspects == for_suspects
+        ]
 
     def can_add_shared(self, suitable: int) -> bool:
         """Return whether another shared worker can be started for an attempt that could run in `suitable` workers."""
@@ -255,6 +304,7 @@ class WorkerSupervisor:
 
     @property
     def _spare_shared(self) -> int:
+        """How many more shared workers may serve, including those that only keep namespaces apart."""
         limit = self._max_shared + (NAMESPACE_WORKERS if self._load_local is None else 0)
         return limit - len(self.serving(isolated=False))
 
@@ -283,10 +333,10 @@ class WorkerSupervisor:
             self._start_worker(isolated=False, for_suspects=True)
 
     def _replenish(self) -> None:
-        """Start the workers that the peer keeps ready."""
-        if self._keeps_isolated and all(worker.retired or not worker.isolated for worker in self.workers):
+        """Start the workers that the peer keeps ready: a shared one, and possibly an isolated one."""
+        if self._keeps_isolated and not any(worker.isolated and not worker.retired for worker in self.workers):
             self._start_worker(isolated=True)
-        if self._is_resting and not (self._needs_shared_worker() or self.problem or self._are_start_hooks_due):
+        if self._is_scaled_to_zero and not self._must_scale_up():
             return
         if not self.serving(isolated=False) and not self._count_starting(isolated=False):
             self._start_worker(isolated=False)
@@ -296,22 +346,22 @@ class WorkerSupervisor:
         """Whether an isolated worker stays ready, as in Celery's pool. A fork shares most of its memory."""
         return self._has_isolated_tasks and self._server is not None and not self._settings.stops_last_worker
 
-    @property
-    def _are_start_hooks_due(self) -> bool:
-        has_rested = not self._keeps_isolated and time.monotonic() - self._served_at >= REST_S
-        return has_rested and self.manifest.has_start_hooks
+    def _must_scale_up(self) -> bool:
+        """Return whether a peer that has scaled to zero needs a shared worker again."""
+        if self._needs_shared_worker() or self.problem:
+            return True  # With a problem, the peer claims no task, so only a successful start can clear it.
+        if not self.manifest.has_start_hooks or self._keeps_isolated:
+            return False
+        return time.monotonic() - self._served_at >= START_HOOKS_INTERVAL_S
 
-    def _add_shared(self, elapsed_s: float, waiting: int) -> None:
+    def _add_shared_if_overloaded(self, elapsed_s: float, waiting_for_core: int) -> None:
         """Add shared workers if all have been CPU-bound for `OVERLOAD_S`, and have attempts to share."""
-        serving = self.serving(isolated=False)
-        # An idle worker that is reserved for another namespace cannot relieve the busiest one.
-        busiest = max(serving, key=lambda worker: (worker.cpu.is_saturated, len(worker.jobs)), default=None)
-        if busiest is not None and (job := next(iter(busiest.jobs.values()), None)) is not None:
-            serving = [worker for worker in serving if worker is busiest or worker.suits(job)]
-        excess = waiting + sum([max(0, len(worker.jobs) - 1) for worker in serving])
-        wanted = min(excess, len(serving), self._max_shared - len(serving), self._spare_shared)
-        wanted -= self._count_starting(isolated=False)
-        if wanted <= 0 or not all(worker.cpu.is_saturated for worker in serving):
+        workers = self._list_load_sharing()
+        excess_jobs = waiting_for_core + sum([max(0, len(worker.jobs) - 1) for worker in workers])
+        room = min(self._max_shared - len(workers), self._spare_shared)
+        # The number of workers at most doubles at a time.
+        wanted = min(excess_jobs, len(workers), room) - self._count_starting(isolated=False)
+        if wanted <= 0 or not all(worker.cpu.is_saturated for worker in workers):
             self._overloaded_s = max(0.0, self._overloaded_s - elapsed_s)  # A brief pause does not restart the wait.
             return
         self._overloaded_s += elapsed_s
@@ -320,30 +370,45 @@ class WorkerSupervisor:
             for _ in range(wanted):
                 self._start_worker(isolated=False)
 
+    def _list_load_sharing(self) -> list[Worker]:
+        """Return the busiest shared worker and those that could take its attempts.
+
+        An idle worker that is reserved for another namespace cannot relieve the busiest one.
+        """
+        serving = self.serving(isolated=False)
+        busiest = max(serving, key=lambda worker: (worker.cpu.is_saturated, len(worker.jobs)), default=None)
+        if busiest is None or not busiest.jobs:
+            return serving
+        typical_job = next(iter(busiest.jobs.values()))
+        return [worker for worker in serving if worker is busiest or worker.affinity.suits(typical_job)]
+
     def _count_starting(self, *, isolated: bool) -> int:
         return sum([not each.ready and each.isolated == isolated and not each.for_suspects for each in self.workers])
 
     def _start_worker(self, *, isolated: bool, for_suspects: bool = False) -> None:
-        if self.is_stopping or time.monotonic() < self._restart_at:
-            return
-        if self._count_startable(isolated=isolated) <= 0:
+        """Start a worker if that is possible now. Otherwise do nothing, because the next check asks again."""
+        if self.is_stopping or self._backoff.is_waiting or self._count_startable(isolated=isolated) <= 0:
             return
         worker: Worker
         if self._load_local is not None and not isolated:
             worker = LocalWorker(self._load_local, self._settings, self)
         elif self._is_server_starting:
-            return
+            return  # A fork of that process will be ready sooner than a second interpreter.
         else:
-            import_path = [pin_import_entry(str(entry)) for entry in sys.path]
-            init = InitWorker(import_path, self._sources, self._settings, isolated, self._may_fork)
             try:
-                worker = ProcessWorker(init, spawn_interpreter if self._server is None else self._server.fork, self)
+                worker = self._launch_process(isolated=isolated)
             except OSError as error:
                 self._on_start_failed(f"cannot start a worker process: {error}", isolated=isolated)
                 return
         worker.for_suspects = for_suspects
         worker.state.set_lease(self._lease_until)
         self.workers.append(worker)
+
+    def _launch_process(self, *, isolated: bool) -> ProcessWorker:
+        """Fork a worker from the server if there is one, and otherwise start an interpreter. Raises OSError."""
+        import_path = [pin_import_entry(str(entry)) for entry in sys.path]
+        init = InitWorker(import_path, self._sources, self._settings, isolated, self._may_fork)
+        return ProcessWorker(init, spawn_interpreter if self._server is None else self._server.fork, self)
 
     # --- The fork server ---
 
@@ -357,7 +422,7 @@ class WorkerSupervisor:
         return [worker for worker in self.workers if worker.is_process]
 
     def _on_server_ready(self, process: ProcessWorker) -> None:
-        """Fork the worker for which this process was started."""
+        """Make a starting worker the fork server, and fork the worker for which it was started."""
         if process.kill_reason:
             return
         self.workers.remove(process)
@@ -373,12 +438,14 @@ class WorkerSupervisor:
             self._server = None
 
     def _on_server_lost(self, server: ForkServer, description: str) -> None:
+        """Give up the workers that have ended with the fork server, without blaming their attempts."""
         self._server = None
         server.on_exit()
         for worker in self._processes:
             worker.has_lost_server = True
             worker.kill(f"the fork server {description}")
         if not self.is_stopping:
+            # If the shared worker is in this process, only isolated attempts are affected.
             self._on_start_failed(f"the fork server {description}", isolated=self._load_local is not None)
 
     # --- Health ---
@@ -386,54 +453,62 @@ class WorkerSupervisor:
     def check(self, now: float, elapsed_s: float, waiting_for_core: int) -> None:
         """Replace unhealthy workers, and adapt the number of workers to the load. The pool calls this periodically."""
         for worker in self.workers:
-            if worker.kill_reason:
-                continue
-            if not worker.ready:
-                self._check_start(worker, now, elapsed_s)
-            elif worker.is_process and worker.stop_deadline is None:
-                self._check_process(worker, now, elapsed_s)
-            elif worker.is_process and self._clock.now() >= (worker.stop_deadline or 0.0):
-                self.kill(worker, "its stop hooks or other threads did not finish in time")
+            if not worker.kill_reason:
+                self._check_worker(worker, now, elapsed_s)
         shared = self.serving(isolated=False)
         if shared:
             self._served_at = now
         self._retire_idle(shared, now)
         self._replenish()
         if self.isolation_problem or (shared and self._installation_problem):
-            self.request_isolated(1)  # The peer claims no task that would ask for one.
-        self._add_shared(elapsed_s, waiting_for_core)
+            # Only a successful start clears these problems, and the peer claims no task that would cause one.
+            self.request_isolated(1)
+        self._add_shared_if_overloaded(elapsed_s, waiting_for_core)
         if self._settings.stops_last_worker:
             self._stop_unused_server(STOP_TIMEOUT_S)
 
+    def _check_worker(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        if not worker.ready:
+            self._check_start(worker, now, elapsed_s)
+        elif not worker.is_process:
+            return  # The peer can neither replace this worker nor add another.
+        elif worker.stop_deadline is None:
+            self._check_process(worker, now, elapsed_s)
+        elif self._clock.now() >= worker.stop_deadline:
+            self.kill(worker, "its stop hooks or other threads did not finish in time")
+
     def _retire_idle(self, shared: list[Worker], now: float) -> None:
+        """Retire the idle workers that the peer does not keep ready. That does not count as a restart."""
         isolated = self.serving(isolated=True)
         spare_isolated = isolated[1:] if self._keeps_isolated else isolated
         for worker in (*shared[1:], *spare_isolated, *self.serving(isolated=False, for_suspects=True)):
             if worker.has_idled(now):
                 worker.retired = True
-        if len(shared) == 1 and shared[0].is_process and shared[0].has_idled(now) and self._may_rest(shared[0]):
-            shared[0].retired = self._is_resting = True
+        if len(shared) == 1 and self._may_scale_to_zero(shared[0], now):
+            shared[0].retired = True
+            self._is_scaled_to_zero = True
 
-    def _may_rest(self, last: Worker) -> bool:
+    def _may_scale_to_zero(self, last: Worker, now: float) -> bool:
         """Return whether the peer can do without its last shared worker."""
-        if self._needs_shared_worker():
+        if not last.is_process or not last.has_idled(now) or self._needs_shared_worker():
             return False
         if self._keeps_isolated:
             return not last.assigned_count  # If all tasks are isolated, it would only use memory.
         return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
-        worker.sample_start(elapsed_s)
-        age_s = now - worker.created_at
-        if age_s >= SLOW_START_S and not worker.is_slow:
-            worker.is_slow = True
-            log.warning("worker_start_slow", waited_s=round(age_s), step=worker.start_step)
+        """Warn of a slow start, and abort one that seems to hang."""
+        worker.start.add_wait(elapsed_s, is_computing=worker.cpu.sample_start(worker.pid, elapsed_s))
+        age_s = now - worker.start.began_at
+        if age_s >= SLOW_START_S and not worker.start.is_logged_as_slow:
+            worker.start.is_logged_as_slow = True
+            log.warning("worker_start_slow", waited_s=round(age_s), step=worker.start.step)
         # A thread cannot be killed, and a second one would run the hooks concurrently on the same module globals.
-        if worker.is_process and worker.start_waited_s > self._start_timeout_s:
-            self._start_timeout_s = min(START_TIMEOUT_S[1], 2 * worker.start_waited_s)
-            self._abort_start(worker, f"it was still {worker.start_step} after {age_s:.0f} s", is_hung=True)
+        if worker.is_process and worker.start.waited_s > self._start_timeout_s:
+            self._start_timeout_s = min(START_TIMEOUT_S[1], 2 * worker.start.waited_s)
+            self._abort_start(worker, f"it was still {worker.start.step} after {age_s:.0f} s", is_hung=True)
             if self._server is not None and self._server.has_pending_forks:
-                self._server.process.kill("it did not respond")
+                self._server.process.kill("it did not respond")  # It has not even forked the worker.
 
     def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
         self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
@@ -441,23 +516,31 @@ class WorkerSupervisor:
         worker.kill("it failed to start")
 
     def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        """Check a ready worker process. Replace it if it is unhealthy, and stop it if it is retired and empty."""
         worker.heartbeat.sample(elapsed_s)
         worker.cpu.sample(worker.pid, now)
         self._check_memory(worker)
-        if stuck := [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_at]:
-            self.drain(worker, reason := f"the handler of task {stuck[0].attempt.task} did not stop")
-            if not worker.jobs and len(stuck) == len(worker.stopping):
-                self.kill(worker, reason)
+        self._check_stuck(worker)
         if self._is_unresponsive(worker):
             self.kill(worker, f"it did not respond for {worker.heartbeat.silent_s:.0f} s")
-        elif worker.retired and not (worker.jobs or worker.stopping or worker.has_victims):
+        elif worker.retired and not (worker.jobs or worker.stopping or worker.has_innocent_attempts):
             worker.stop(self._clock.now() + STOP_TIMEOUT_S)
 
+    def _check_stuck(self, worker: Worker) -> None:
+        """Drain a worker that has a stuck handler, and kill it when it has nothing else."""
+        if stuck := self._list_stuck(worker):
+            reason = f"the handler of task {stuck[0].attempt.task} did not stop"
+            self.drain(worker, reason)
+            if not worker.jobs and len(stuck) == len(worker.stopping):
+                self.kill(worker, reason)
+
     def _is_unresponsive(self, worker: Worker) -> bool:
-        """Return whether the worker is silent although no attempt can be at fault. `Containment` judges the others."""
+        """Return whether a worker is silent and no running attempt can be the cause. `Containment` judges the rest."""
         if worker.heartbeat.silent_s < self._settings.unresponsive_s:
             return False
-        return not worker.running_jobs or (worker.isolated and bool(worker.stopping)) or is_process_stopped(worker.pid)
+        if not worker.running_jobs or (worker.isolated and worker.stopping):
+            return True
+        return is_process_stopped(worker.pid)  # After SIGSTOP, its attempts would stay until their timeouts.
 
     def _check_memory(self, worker: Worker) -> None:
         limit = self._settings.recycle_above_bytes
@@ -468,28 +551,33 @@ class WorkerSupervisor:
                 self.retire(worker, f"it uses {used:,} bytes of memory")
 
     def on_assigned(self, worker: Worker, job: WorkerJob) -> None:
+        """Start a worker's replacement as soon as it has received its last attempt."""
         self._has_isolated_tasks |= job.isolated and not job.is_isolated_suspect
         if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
             self.retire(worker, "it has reached `recycle_after_tasks`")
             self._replenish()
 
+    # --- Responses to faults, from the mildest to the most severe ---
+
     def retire(self, worker: Worker, reason: str) -> None:
+        """Give a worker no more attempts, and replace it. It stops when it has finished the ones that it holds."""
         if not worker.retired:
             worker.retired = True
             self.restarts["recycled"] += 1
             log.info("worker_recycled", pid=worker.pid, reason=reason)
 
+    def drain(self, worker: Worker, reason: str) -> None:
+        """Retire a worker process whose state cannot be trusted. Its queued attempts move to other workers."""
+        if worker.is_process and not worker.is_draining:
+            worker.is_draining = True
+            self.retire(worker, reason)
+
     def kill(self, worker: Worker, reason: str) -> None:
+        """End a worker at once, with the attempts that it is running."""
         if not worker.kill_reason:
             self.restarts["killed"] += 1
             log.warning("worker_killed", pid=worker.pid, reason=reason)
             worker.kill(reason)
-
-    def drain(self, worker: Worker, reason: str) -> None:
-        """Replace a worker process whose state cannot be trusted, once its other attempts have finished."""
-        if worker.is_process and not worker.is_draining:
-            worker.is_draining = True
-            self.retire(worker, reason)
 
     # --- Events from workers ---
 
@@ -507,32 +595,32 @@ class WorkerSupervisor:
                 self._server.on_message(message)
             return
         for message in messages:
-            # A handler that blocks the event loop can still cause these messages, so they are no heartbeats.
-            if not isinstance(
-                message, (LogGrown, ProgressUpdate, AttemptStack, AttemptInterrupted, ThreadRefused, LoopStack)
-            ):
+            if not isinstance(message, _SENT_DURING_STALLS):
                 worker.heartbeat.on_response()
-            match message:
-                case AttemptFinished():
-                    # Workers can run attempts, so the delay between failed starts begins anew.
-                    self._restart_delay_s = self._restart_delay_s if self._start_problem else 0.0
-                    self._listener.on_message(worker, message)
-                case _ if not worker.ready:
-                    self._on_startup_message(worker, message)
-                case RetireWorker(reason) if worker.is_process:
-                    self.retire(worker, reason)
-                case LoopStack(stack):
-                    worker.watch.loop_stack = stack
-                case _:
-                    self._listener.on_message(worker, message)
+            self._on_message(worker, message)
         self._check_memory(worker)
         self._listener.on_workers_changed()
+
+    def _on_message(self, worker: Worker, message: FromWorker) -> None:
+        match message:
+            case AttemptFinished():
+                if not self._start_problem:
+                    self._backoff.reset()  # Workers can start and run attempts, so earlier failures no longer count.
+                self._listener.on_message(worker, message)
+            case _ if not worker.ready:
+                self._on_startup_message(worker, message)
+            case RetireWorker(reason) if worker.is_process:
+                self.retire(worker, reason)
+            case LoopStack(stack):
+                worker.watch.loop_stack = stack
+            case _:
+                self._listener.on_message(worker, message)
 
     def _on_startup_message(self, worker: Worker, message: FromWorker) -> None:
         match message:
             case WorkerStarting(pid, step):
                 worker.pid = pid
-                worker.start_step = step
+                worker.start.step = step
             case ForkServerReady() if isinstance(worker, ProcessWorker):
                 self._on_server_ready(worker)
             case ForkUnsafe(obstacle):
@@ -546,23 +634,32 @@ class WorkerSupervisor:
     def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
         if worker.kill_reason:
             return
-        worker.ready, worker.pid, worker.active_at = True, message.pid, time.monotonic()
+        worker.ready = True
+        worker.pid = message.pid
+        worker.active_at = time.monotonic()
         if self._start_problem:
             log.info("worker_started", pid=worker.pid)
-        self._start_problem, self._is_required = "", False
+        self._start_problem = ""
+        self._is_first_required = False
         if worker.isolated:
             self._isolated_start_problem = ""
-        self._is_resting &= worker.isolated or worker.for_suspects
-        self._served_at = self._served_at if worker.isolated else worker.active_at
-        self._first_result.set()
+        else:
+            self._served_at = worker.active_at
+            if not worker.for_suspects:
+                self._is_scaled_to_zero = False
+        self._first_start.set()
         self._listener.on_worker_ready()
+        self._adopt_manifest(worker, message.manifest)
+
+    def _adopt_manifest(self, worker: Worker, manifest: HandlerManifest) -> None:
+        """If a new worker has imported other handlers, advertise them and replace the workers with the old code."""
         if worker.isolated and self._load_local is not None:
             return  # This worker has only the handlers that cannot run in the application's process.
-        if message.manifest != self.manifest:
+        if manifest != self.manifest:
             for other in self.workers:
                 if other.ready and other is not worker:
                     self.retire(other, "the handler modules have changed")
-            self.manifest = message.manifest
+            self.manifest = manifest
             self._listener.on_manifest_changed()
 
     def on_exit(self, worker: Worker, description: str) -> None:
@@ -572,34 +669,38 @@ class WorkerSupervisor:
             self._on_server_lost(self._server, description)
             return
         self.workers.remove(worker)
-        self._changed.set()
-        if worker.stop_deadline is None and not self.is_stopping and not worker.has_lost_server:
-            if not worker.ready or (not worker.assigned_count and self._restart_delay_s):
-                self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
-            elif not worker.kill_reason:
-                self.restarts["crashed"] += 1
-                stack = read_stack(worker, worker.state.crashed_thread())
-                log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}", stack=stack)
-                # A second worker that dies before it has run anything counts as a failed start.
-                self._restart_delay_s = 0.0 if worker.assigned_count else RESTART_DELAY_S[0]
+        self._exited.set()
+        is_expected = worker.stop_deadline is not None or self.is_stopping or worker.has_lost_server
+        if not is_expected:
+            self._record_unexpected_exit(worker, description)
         if not worker.ready:
             self._stop_unused_server(STOP_TIMEOUT_S)  # The next try imports the code again, which may have been fixed.
         self._listener.on_worker_lost(worker, description)
         self._replenish()
         self._listener.on_workers_changed()
 
+    def _record_unexpected_exit(self, worker: Worker, description: str) -> None:
+        """Count and log an exit as a failed start or as a crash."""
+        was_used = worker.assigned_count > 0
+        if not worker.ready or (not was_used and self._backoff.delay_s):
+            self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
+        elif not worker.kill_reason:
+            self.restarts["crashed"] += 1
+            stack = read_stack(worker, worker.state.crashed_thread())
+            log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}", stack=stack)
+            self._backoff.on_crash(was_used=was_used)
+
     def _on_start_failed(self, problem: str, *, isolated: bool, is_hung: bool = False) -> None:
-        first_s, longest_s = RESTART_DELAY_S
+        """Record why a worker did not start, and delay the next try."""
         self._start_problem = problem
         if isolated:
             self._isolated_start_problem = problem
-        self._restart_delay_s = min(longest_s, max(first_s, 2 * self._restart_delay_s))
-        self._restart_at = time.monotonic() + self._restart_delay_s
-        if is_hung or not self._is_required:
+        self._backoff.on_start_failed()
+        if is_hung or not self._is_first_required:  # Otherwise, `start` raises the problem.
             self.restarts["start_failed"] += 1
-            log.error("worker_start_failed", problem=problem, retry_in_s=self._restart_delay_s)
-        if not is_hung:  # The worker may only have been slow, and the next one has more time.
-            self._first_result.set()
+            log.error("worker_start_failed", problem=problem, retry_in_s=self._backoff.delay_s)
+        if not is_hung:  # A worker that seemed to hang may only have been slow, so `start` waits for the next one.
+            self._first_start.set()
 
 
 async def wait_until(changed: asyncio.Event, is_done: Callable[[], bool], timeout_s: float | None) -> None:

@@ -16,7 +16,14 @@ from typing import Protocol
 
 from quorate.consensus.protocol.telemetry import Progress
 from quorate.node.invocation.interruption import find_silence_limit_s
-from quorate.node.workers.pool.health import DELAYED_AFTER_S, STALL_S, ActivityWatch, CpuWatch, HeartbeatWatch
+from quorate.node.workers.pool.health import (
+    DELAYED_AFTER_S,
+    STALL_S,
+    ActivityWatch,
+    CpuWatch,
+    HeartbeatWatch,
+    StartProgress,
+)
 from quorate.node.workers.protocol.messages import (
     FromWorker,
     RunAttempt,
@@ -29,8 +36,6 @@ from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskId
 
 IDLE_TIMEOUT_S = 30.0
 """Workers beyond the first of each kind are stopped after being idle for this long."""
-BUSY_START_WEIGHT = 0.1
-"""While a starting worker computes, only this share of the time counts as waiting."""
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -52,14 +57,18 @@ class WorkerJob:
     step_timeout_ms: int = 0
     """`AppendJournal.step_timeout_ms` of the latest write."""
     worker: "Worker | None" = None
+    """The worker that has the attempt among its `jobs`. It is None while the attempt is queued or stopping."""
     slot: int = 0
-    cancelled: str = ""
-    lost: bool = False
+    """The attempt's position in that worker's shared memory."""
+    cancel_reason: str = ""
+    """Why the attempt was asked to stop, such as "cancelled", "timeout" or "draining", or "" if it was not."""
+    has_lost_lease: bool = False
     progress: Progress | None = None
+    """The latest progress that the handler has reported."""
     stopped_at: float = math.inf
     """The time on the pool's `RunningClock` at which the attempt was asked to stop."""
     stuck_at: float = math.inf
-    """The time after which the handler is no longer expected to stop."""
+    """The time on that clock after which the handler is no longer expected to stop."""
     timeout_outcome: Failed | Returned | None = None
     """What was reported at the attempt's timeout, while its handler was still running."""
     stack: str = ""
@@ -68,7 +77,7 @@ class WorkerJob:
     """When a thread was last seen in the attempt's synchronous handler or step."""
     delayed_s: float = 0.0
     """How long its neighbours have held up the attempt."""
-    was_cut_short: bool = False
+    has_timed_out_in_stall: bool = False
     """Whether the attempt was stopped at its timeout after a delay by its neighbours, so that it must run again."""
     fault: str = ""
     """What the attempt has done to its worker, if it is a culprit. It continues the sentence "this attempt"."""
@@ -86,8 +95,13 @@ class WorkerJob:
         return silent_s >= find_silence_limit_s(self.attempt, self.step_timeout_ms) + extension_s
 
     def has_waited(self, limit_s: float, now: float) -> bool:
-        """Return whether the attempt was queued `limit_s` ago. Without a quorum, no cluster could take it back."""
-        return now - self.queued_at >= limit_s and self.attempt.fence != 0
+        """Return whether the attempt was queued `limit_s` ago. An offline one may wait, as it cannot be returned."""
+        return now - self.queued_at >= limit_s and not self.is_offline
+
+    @property
+    def is_offline(self) -> bool:
+        """Whether the attempt runs without a quorum, so that it has no fencing token and cannot be requeued."""
+        return not self.attempt.fence
 
     @property
     def key(self) -> tuple[TaskId, int]:
@@ -105,7 +119,56 @@ class WorkerJob:
 
     @property
     def stop_reason(self) -> str:
-        return self.cancelled or ("lost" if self.lost and self.attempt.on_partition == "stop" else "")
+        """Why the attempt must not start or continue, or "" if it may."""
+        if self.cancel_reason:
+            return self.cancel_reason
+        return "lost" if self.has_lost_lease and self.attempt.on_partition == "stop" else ""
+
+
+class NamespaceAffinity:
+    """Keeps the async handlers of one worker apart from other namespaces.
+
+    In a worker with several namespaces, task logs omit the lines of the asyncio tasks that handlers start.
+    """
+
+    def __init__(self) -> None:
+        self.is_reserved = False
+        """Whether the worker has run an async handler, and should therefore stay with its one namespace."""
+        self._namespace: str | None = ""
+        """The namespace of all attempts so far. It is "" before the first attempt, and None if there were several."""
+
+    def suits(self, job: WorkerJob) -> bool:
+        """Return whether the attempt can run here without putting an async handler beside another namespace."""
+        return self._namespace in ("", job.attempt.namespace) or not (job.is_async or self.is_reserved)
+
+    def add(self, job: WorkerJob) -> None:
+        if self._namespace in ("", job.attempt.namespace):
+            self._namespace = job.attempt.namespace
+            self.is_reserved |= job.is_async
+        else:
+            self._namespace = None
+            self.is_reserved = False
+
+
+class SlotAllocator:
+    """Hands out the slots of a worker's shared memory. The used and the released slots form a range from 0."""
+
+    def __init__(self) -> None:
+        self._released: list[int] = []
+        self._used_count = 0
+
+    @property
+    def has_free(self) -> bool:
+        return self._used_count < SLOTS
+
+    def take(self) -> int:
+        slot = self._released.pop() if self._released else self._used_count
+        self._used_count += 1
+        return slot
+
+    def release(self, slot: int) -> None:
+        self._released.append(slot)
+        self._used_count -= 1
 
 
 class WorkerListener(Protocol):
@@ -115,55 +178,65 @@ class WorkerListener(Protocol):
 
     def on_exit(self, worker: "Worker", description: str) -> None: ...
 
-    def on_installation_verified(self) -> None: ...
+    def on_installation_verified(self) -> None:
+        """Called when a worker process has greeted the peer with the peer's own build."""
 
-    def on_installation_faulty(self, worker: "Worker", problem: str) -> None: ...
+    def on_installation_faulty(self, worker: "Worker", problem: str) -> None:
+        """Called when a worker process has another build, or could not import Quorate."""
 
 
 class Worker(ABC):
-    """A worker is starting until it is `ready`, and serves attempts until it is `retired`."""
+    """A worker is starting until it is `ready`, and serves attempts until it is `retired`.
+
+    A retired worker normally finishes its attempts and is then stopped. It may also be draining or evacuated, or have
+    been killed. `WorkerSupervisor` decides about its life, `Containment` about its evacuation, and `WorkerPool` about
+    its attempts and threads.
+    """
 
     is_process: bool
-    for_suspects = False
-    """Whether the worker is a shared one that runs only suspects."""
-    evacuation_reason = ""
-    has_victims = False
-    """Whether its evacuation has left innocent attempts behind. It is then killed instead of stopped."""
-    has_exited = False
-    has_lost_server = False
-    """Whether the worker has ended with the fork server, so that none of its attempts is at fault."""
-    dumped_at = 0.0
 
     def __init__(self, state: SharedState, *, isolated: bool) -> None:
         self.state = state
         self.isolated = isolated
+        self.for_suspects = False
+        """Whether the worker is a shared one that runs only suspects."""
+        self.pid = 0
+        self.ready = False
+
+        # Health.
+        self.start = StartProgress()
         self.heartbeat = HeartbeatWatch(state)
         self.cpu = CpuWatch()
         self.watch = ActivityWatch(state)
-        self.pid = 0
-        self.ready = False
-        self.start_step = "starting its process"
-        self.is_slow = False
-        """Whether a warning about the slow start has been logged."""
-        self.start_waited_s = 0.0
-        """How long the worker has been starting. Computing counts less than waiting, because it is rarely a hang."""
+        self.dumped_at = 0.0
+        """When `dump_stacks` was last called."""
+
+        # The end.
         self.retired = False
         """Whether the worker receives no more attempts, and stops when it has finished the ones that it holds."""
-        self.kill_reason = ""
-        self.created_at = self.active_at = time.monotonic()
-        """`active_at` is the last time at which the worker became ready or held an attempt."""
+        self.is_draining = False
+        """Whether the worker is retired because a handler was interrupted or is stuck."""
+        self.evacuation_reason = ""
+        """Why the worker is retired and its waiting attempts are requeued, or "" if it is not being evacuated."""
+        self.has_innocent_attempts = False
+        """Whether its evacuation has left the code of innocent attempts in it. It is then killed instead of stopped."""
         self.stop_deadline: float | None = None
+        """Set when the worker is expected to exit, to the time on the pool's `RunningClock` by which it must have."""
+        self.kill_reason = ""
+        self.has_exited = False
+        self.has_lost_server = False
+        """Whether the worker has ended with the fork server, so that none of its attempts is at fault."""
+
+        # Attempts.
         self.jobs: dict[int, WorkerJob] = {}
         """The queued and running attempts, by slot."""
         self.stopping: dict[int, WorkerJob] = {}
         """The attempts that were reported as stopping and whose handlers are still running, by slot."""
-        self.is_draining = False
-        """Whether the worker is retired because a handler was interrupted or is stuck."""
-        self.namespace: str | None = ""
-        """The namespace of all attempts so far. It is "" before the first attempt, and None if there were several."""
-        self.is_reserved = False
-        """Whether the worker has run an async handler, and should therefore stay with its one namespace."""
+        self.active_at = self.start.began_at
+        """The last time at which the worker became ready or held an attempt."""
+        self.affinity = NamespaceAffinity()
         self.assigned_count = 0
+        """The number of attempts that the worker has ever received."""
         self.thread_jobs = 0
         """The number of `jobs` that need a thread."""
         self.thread_limit = 0
@@ -174,19 +247,27 @@ class Worker(ABC):
         """This worker's share of `workers.max` for the synchronous steps of those workflows."""
         self.core_jobs = 0
         """The number of `jobs` that may need a core."""
-        self._free_slots: list[int] = []
-        self._used_slots = 0
-        """The number of slots that the worker has not reported on. With the free ones, they form a range from 0."""
-        self._outbox: list[ToWorker] = []
-        self._sent_limit = self._sent_step_limit = 1
+        self._slots = SlotAllocator()
+
+        # Messages.
+        self._unsent: list[ToWorker] = []
+        self._sent_limits = SetThreadLimit(limit=1, step_limit=1)
+        """The limits that the worker has now."""
 
     @property
     def serving(self) -> bool:
+        """Whether the worker may receive attempts."""
         return self.ready and not self.retired and not self.is_stalled
 
     @property
+    def stalled_s(self) -> float:
+        """How long the heartbeat has been silent, or one asyncio task has blocked the event loop."""
+        return max(self.heartbeat.silent_s, self.watch.loop_blocked_s)
+
+    @property
     def is_stalled(self) -> bool:
-        return self.is_process and max(self.heartbeat.silent_s, self.watch.loop_blocked_s) >= STALL_S
+        """Whether attempts should go to another worker. There is no other for a worker in this process."""
+        return self.is_process and self.stalled_s >= STALL_S
 
     @property
     def is_gil_held(self) -> bool:
@@ -197,24 +278,22 @@ class Worker(ABC):
     def is_gil_hold_unexamined(self) -> bool:
         """Whether one of several attempts seems to hold the GIL, and the peer has yet to find out which."""
         hold = self.watch.gil_hold
-        return (
-            self.heartbeat.threads_silent_s >= DELAYED_AFTER_S
-            and self.has_neighbours
-            and not (hold and hold.is_examined)
-        )
+        is_examined = hold is not None and hold.is_examined
+        return self.heartbeat.threads_silent_s >= DELAYED_AFTER_S and self.has_neighbours and not is_examined
 
     @property
-    def half_size(self) -> int:
+    def bisected_group_size(self) -> int:
         """The group size for an attempt of this worker if any of its attempts may be at fault."""
         return max(1, len(self.jobs) // 2)
 
     @property
     def has_neighbours(self) -> bool:
+        """Whether more than one attempt has started, so that one can delay another."""
         return len(self.running_jobs) + len(self.stopping) > 1
 
     @property
     def has_room(self) -> bool:
-        return self._used_slots < SLOTS
+        return self._slots.has_free
 
     @property
     def running_jobs(self) -> list[WorkerJob]:
@@ -226,18 +305,11 @@ class Worker(ABC):
 
     # --- Attempts ---
 
-    def suits(self, job: WorkerJob) -> bool:
-        """Return whether the attempt can run here without putting an async handler beside another namespace.
-
-        In a worker with several namespaces, task logs omit the lines of the asyncio tasks that handlers start.
-        """
-        return self.namespace in ("", job.attempt.namespace) or not (job.is_async or self.is_reserved)
-
     def assign(self, job: WorkerJob) -> None:
-        self.namespace = job.attempt.namespace if self.namespace in ("", job.attempt.namespace) else None
-        self.is_reserved = self.namespace is not None and (self.is_reserved or job.is_async)
-        job.worker, job.slot = self, self._free_slots.pop() if self._free_slots else self._used_slots
-        self._used_slots += 1
+        """Give an attempt a slot, and queue the message that starts it."""
+        self.affinity.add(job)
+        job.worker = self
+        job.slot = self._slots.take()
         self.state.reset(job.slot)
         self.jobs[job.slot] = job
         self.assigned_count += 1
@@ -256,10 +328,14 @@ class Worker(ABC):
         self.thread_limit = min(self.thread_limit, self.thread_jobs)
         self.active_at = time.monotonic()
 
+    def release_core(self, job: WorkerJob) -> None:
+        """Stop counting a running attempt as CPU-bound."""
+        job.may_need_core = False
+        self.core_jobs -= 1
+
     def release_slot(self, slot: int) -> WorkerJob | None:
         """Free a slot that the worker has reported on. Return its attempt, unless that was taken back."""
-        self._free_slots.append(slot)
-        self._used_slots -= 1
+        self._slots.release(slot)
         if (job := self.jobs.get(slot)) is not None:
             self.detach(job)
         return job or self.stopping.pop(slot, None)
@@ -268,37 +344,39 @@ class Worker(ABC):
 
     def send(self, message: ToWorker) -> None:
         """Add a message to the batch that the next `flush` sends."""
-        self._outbox.append(message)
+        self._unsent.append(message)
 
     def flush(self) -> None:
-        # A stopping handler keeps its thread, so the worker needs another one in its place.
-        stuck = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
-        limit, step_limit = self.thread_limit + stuck, self.step_limit + stuck
-        # A limit that is too high has no effect while the worker has no more attempts than it may run.
-        is_new = limit > self._sent_limit or (limit < self._sent_limit and self.thread_jobs > self.thread_limit)
-        if is_new or step_limit != self._sent_step_limit:
-            self._sent_limit, self._sent_step_limit = limit, step_limit
-            self._outbox.insert(0, SetThreadLimit(limit, step_limit))
-        if self._outbox:
-            messages, self._outbox = self._outbox, []
+        """Send the batch of messages, after the thread limits if they have changed."""
+        self._queue_limits()
+        if self._unsent:
+            messages = self._unsent
+            self._unsent = []
             self._transmit(messages)
+
+    def _queue_limits(self) -> None:
+        # A stopping handler keeps its thread, so the worker needs another one in its place.
+        occupied = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
+        limit = self.thread_limit + occupied
+        step_limit = self.step_limit + occupied
+        sent = self._sent_limits
+        # A limit that is too high has no effect while the worker has no more attempts than it may run.
+        must_lower = limit < sent.limit and self.thread_jobs > self.thread_limit
+        if limit > sent.limit or must_lower or step_limit != sent.step_limit:
+            self._sent_limits = SetThreadLimit(limit, step_limit)
+            self._unsent.insert(0, self._sent_limits)
 
     @abstractmethod
     def _transmit(self, messages: list[ToWorker]) -> None: ...
 
     # --- Health and shutdown ---
 
-    def sample_start(self, elapsed_s: float) -> None:
-        """Update `start_waited_s`."""
-        is_computing = self.cpu.sample_start(self.pid, elapsed_s)
-        self.start_waited_s += elapsed_s * (BUSY_START_WEIGHT if is_computing else 1.0)
-
     def dump_stacks(self, now: float) -> None:
         """Make a worker process write its stacks to the shared memory, which needs no GIL."""
         self.dumped_at = now
         if self.is_process:
             with contextlib.suppress(OSError):
-                os.kill(self.pid, signal.SIGWINCH)
+                os.kill(self.pid, signal.SIGWINCH)  # The worker has registered `faulthandler` for it.
 
     def stop(self, deadline: float) -> None:
         """Ask the worker to run its stop hooks and exit by `deadline`."""

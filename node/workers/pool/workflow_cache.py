@@ -16,6 +16,8 @@ MEMORY_PRESSURE = 0.9
 
 
 class Location(NamedTuple):
+    """The worker that has a cached workflow, and the fencing token of the attempt that has left it there."""
+
     worker: Worker
     fence: int
     has_thread: bool
@@ -24,7 +26,8 @@ class Location(NamedTuple):
 class CachedWorkflows:
     def __init__(self, settings: WorkerSettings) -> None:
         self.cache = WorkflowCache(settings.cached_workflows, settings.cache_bytes, _send_eviction)
-        self.hits = self.replays = 0
+        self.hits = 0
+        self.replays = 0
         self.replay_s = 0.0
         self._is_memory_low = False
 
@@ -36,6 +39,7 @@ class CachedWorkflows:
         return location.worker if location.worker.serving and location.worker.has_room else None
 
     def on_assigned(self, job: WorkerJob, worker: Worker) -> None:
+        """Remove a workflow from the cache. Unless this attempt continues it, its worker must also free it."""
         task = job.attempt.task
         location = self.cache.get(task)
         if location is not None and location.worker is worker and location.fence == job.attempt.resumed_fence:
@@ -44,12 +48,14 @@ class CachedWorkflows:
             self.cache.evict(task, "stale")
 
     def on_finished(self, job: WorkerJob, worker: Worker, report: WorkflowReport) -> None:
+        """Update the metrics, and add the workflow to the cache if the worker has kept it."""
         self.hits += report.was_cached
         if report.replay_ms is not None:
             self.replays += 1
             self.replay_s += report.replay_ms / 1000
         if report.cached_bytes:
-            task, location = job.attempt.task, Location(worker, job.attempt.fence, report.has_thread)
+            task = job.attempt.task
+            location = Location(worker, job.attempt.fence, report.has_thread)
             self.cache.add(task, location, report.cached_bytes, time.monotonic())
             if self._is_memory_low:
                 self.cache.evict(task, "memory")
@@ -58,6 +64,7 @@ class CachedWorkflows:
         self.cache.evict_all("worker", lambda location: location.worker is worker)
 
     def on_thread_refused(self, worker: Worker) -> None:
+        """Free the threads of a worker's cached workflows, because running attempts need them."""
         self.cache.evict_all("threads", lambda location: location.worker is worker and location.has_thread)
 
     def on_memory_sampled(self, used_fraction: float) -> None:

@@ -1,9 +1,9 @@
-"""The worker's side of finding a culprit: it notes which attempt each thread and each asyncio task is running.
+"""The worker's side of finding a culprit: it records which attempt each thread and each asyncio task is running.
 
-The notes are in shared memory, so the peer can read them while a handler holds the GIL and after the worker has died.
+These activities are in shared memory, so the peer can read them while the GIL is held and after the worker has died.
 
 Invariants:
-- A note is written before the application's code runs, and removed when that code returns or awaits.
+- An activity is recorded before the application's code runs, and removed when that code returns or awaits.
 - An attempt that the peer has abandoned starts no further code, as if its process had died.
 """
 
@@ -35,8 +35,8 @@ def wait_forever() -> NoReturn:
         threading.Event().wait()
 
 
-class NotedCoroutine(Coroutine[Any, Any, Any]):
-    """The coroutine of an asyncio task, which notes its attempt each time that the event loop resumes it."""
+class AttributedCoroutine(Coroutine[Any, Any, Any]):
+    """The coroutine of an asyncio task, which records its attempt each time that the event loop resumes it."""
 
     __slots__ = ("_coroutine", "_owner", "_state")
 
@@ -61,21 +61,23 @@ class NotedCoroutine(Coroutine[Any, Any, Any]):
         return getattr(self._coroutine, name)  # Debuggers and anyio inspect the coroutine of a task.
 
     def _resume(self, method: Callable[..., Any], *args: Any) -> Any:
-        note = self._state.enter(NO_SLOT if self._owner is None else self._owner.slot, ActivityKind.LOOP)
-        if note == ABANDONED:
+        """Run the coroutine until it next awaits. If its attempt is abandoned, suspend the task forever instead."""
+        activity_id = self._state.enter(NO_SLOT if self._owner is None else self._owner.slot, ActivityKind.LOOP)
+        if activity_id == ABANDONED:
             _abandoned_tasks.add(asyncio.current_task())
-            return next(asyncio.get_running_loop().create_future().__await__())
+            never_done = asyncio.get_running_loop().create_future()
+            return next(never_done.__await__())  # This gives the task what `await never_done` would.
         try:
             return method(*args)
         finally:
-            self._state.leave(note)
+            self._state.leave(activity_id)
 
 
 _abandoned_tasks: set[object] = set()
 """The garbage collector would otherwise run their `finally` blocks while another worker repeats their attempts."""
 
 
-class NotingTaskFactory:
+class AttributingTaskFactory:
     """A task factory that attributes each asyncio task to the attempt that creates it."""
 
     def __init__(self, state: SharedState, previous: Callable[..., Any] | None) -> None:
@@ -84,7 +86,7 @@ class NotingTaskFactory:
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coroutine: Any, /, **options: Any) -> "asyncio.Task[Any]":
         if asyncio.iscoroutine(coroutine):  # The task rejects anything else.
-            coroutine = NotedCoroutine(coroutine, find_owner(current_or_none()), self._state)
+            coroutine = AttributedCoroutine(coroutine, find_owner(current_or_none()), self._state)
         if self._previous is None:
             return asyncio.Task(coroutine, loop=loop, **options)
         task: asyncio.Task[Any] = self._previous(loop, coroutine, **options)
@@ -94,4 +96,5 @@ class NotingTaskFactory:
 def record_crashes(memory_fd: int) -> None:
     """Write the stacks to the shared memory if the process receives a fatal signal."""
     faulthandler.enable(memory_fd, all_threads=True)
+    # The crash of a handler's forked child is not a crash of the worker, and goes to standard error.
     os.register_at_fork(after_in_child=lambda: faulthandler.enable(2, all_threads=False))

@@ -13,6 +13,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from typing import NamedTuple
 
 from quorate.node.handlers.threads import start_worker_thread
 
@@ -21,6 +22,11 @@ IDLE_TIMEOUT_S = 10.0
 MAX_IDLE_THREADS = 16
 
 TurnFunction = Callable[[], None]
+
+
+class _StartedTurn(NamedTuple):
+    thread: int
+    started_at: float
 
 
 class BodyThreads:
@@ -35,10 +41,11 @@ class BodyThreads:
         """At most one turn for each workflow in memory."""
         self._idle_count = 0
         self._has_standby = False
+        """Whether an idle thread is watching the latest turn, to take the next one if that lasts too long."""
         self._running: set[int] = set()
         """The threads whose turns have neither ended nor blocked."""
-        self._latest: tuple[int, float] | None = None
-        """The thread and the start time of the latest turn, until it ends or blocks."""
+        self._latest: _StartedTurn | None = None
+        """The turn that started last, until it ends or blocks."""
         self._max_idle = MAX_IDLE_THREADS
 
     @property
@@ -72,7 +79,7 @@ class BodyThreads:
             if self._idle_count:
                 self._idle.notify()
                 return True
-            self._idle_count += 1
+            self._idle_count += 1  # The new thread counts at once, so that no other caller starts a second one.
         if start_worker_thread(self._serve, "quorate-workflow") is not None:
             return True
         with self._lock:
@@ -109,7 +116,9 @@ class BodyThreads:
                         return self._begin_turn()
                     if self._idle_count > self._max_idle:
                         return None
-                    if not self._idle.wait(IDLE_TIMEOUT_S) and (self._has_standby or not self._queue):
+                    is_woken = self._idle.wait(IDLE_TIMEOUT_S)
+                    is_needed = bool(self._queue) and not self._has_standby
+                    if not is_woken and not is_needed:
                         return None
             finally:
                 self._idle_count -= 1
@@ -118,33 +127,43 @@ class BodyThreads:
         """Wait until the latest turn has blocked or is overdue. Return False if the queue has been emptied instead."""
         self._has_standby = True
         while self._queue and self._latest:
-            left_s = self._latest[1] + PATIENCE_S * len(self._running) ** 2 - time.monotonic()
+            overdue_at = self._latest.started_at + PATIENCE_S * len(self._running) ** 2
+            left_s = overdue_at - time.monotonic()
             if left_s <= 0:
                 break
-            latest, used = self._latest, self._read_cpu_times()
-            wait_until = time.monotonic() + PATIENCE_S
-            self._standby.wait(min(left_s, PATIENCE_S))
-            if self._latest == latest and time.monotonic() >= wait_until:
-                self._running -= {thread for thread, _ in used.items() & self._read_cpu_times().items()}
-                self._latest = latest if latest[0] in self._running else None
+            self._watch_running(self._latest, min(left_s, PATIENCE_S))
         self._has_standby = False
         return bool(self._queue)
+
+    def _watch_running(self, latest: _StartedTurn, timeout_s: float) -> None:
+        """Wait for a change. If `PATIENCE_S` passes without one, the turns that have used no CPU count as blocked."""
+        cpu_before_s = self._read_cpu_times()
+        measured_at = time.monotonic() + PATIENCE_S
+        self._standby.wait(timeout_s)
+        if self._latest != latest or time.monotonic() < measured_at:
+            return
+        self._running -= {
+            thread for thread, cpu_s in self._read_cpu_times().items() if cpu_s == cpu_before_s.get(thread)
+        }
+        if latest.thread not in self._running:
+            self._latest = None
 
     def _read_cpu_times(self) -> dict[int, float]:
         """Return the CPU time of each running turn's thread. Without such clocks, return that of the process."""
         if not self._has_thread_clocks:
+            # The time is rounded, so that the little that other threads use does not look like progress.
             return dict.fromkeys(self._running, time.process_time() // (PATIENCE_S / 2))
         return {thread: time.clock_gettime(time.pthread_getcpuclockid(thread)) for thread in self._running}
 
     def _begin_turn(self) -> TurnFunction:
         self._running.add(threading.get_ident())
-        self._latest = threading.get_ident(), time.monotonic()
+        self._latest = _StartedTurn(threading.get_ident(), time.monotonic())
         return self._queue.popleft()
 
     def _end_turn(self) -> bool:
-        """Return whether the calling thread was running the latest turn."""
+        """Stop counting the calling thread's turn as running. Return whether it was the latest turn."""
         self._running.discard(threading.get_ident())
-        if self._latest is None or self._latest[0] != threading.get_ident():
+        if self._latest is None or self._latest.thread != threading.get_ident():
             return False
         self._latest = None
         return True

@@ -108,6 +108,7 @@ class PeerConnection:
             self._has_batch.set()
 
     def _deliver(self, runner: AttemptRunner) -> None:
+        """Pass the peer's messages to the runner, until the process exits."""
         reader = FrameReader[ToWorker](msgspec.msgpack.Decoder(ToWorker))
         try:
             while True:
@@ -118,6 +119,7 @@ class PeerConnection:
             os._exit(1)
 
     def _read(self) -> bytes:
+        """Return the next bytes from the peer, or exit if it has closed the connection."""
         with contextlib.suppress(OSError):
             if data := self.socket.recv(READ_BYTES):
                 return data
@@ -131,7 +133,7 @@ class PeerConnection:
     def _flush(self) -> None:
         with self._write_lock:
             frames = self._frames[:]
-            del self._frames[: len(frames)]
+            del self._frames[: len(frames)]  # `send` takes no lock, and may have appended a frame since the copy.
             try:
                 self.socket.sendall(b"".join(frames))
             except OSError:
@@ -144,13 +146,14 @@ class StopSignals:
     def __init__(self) -> None:
         self.received = False
         self._saved = threading.local()
+        """The signal mask of each thread that is forking."""
         # `multiprocessing.Pool` may signal a child before it runs. Blocking keeps the signal pending until then.
         os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._restore_defaults)
 
     def install(self) -> None:
         for signum in STOP_SIGNALS:
             signal.signal(signum, self._handle)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)  # The reaper starts a worker with them blocked.
 
     def _handle(self, _signum: int, _frame: FrameType | None) -> None:
         self.received = True
@@ -169,15 +172,12 @@ class StopSignals:
 
 
 def main(socket_fd: int, memory_fd: int) -> None:
+    """Import the application, become the fork server if that is possible, and then run as a worker."""
     _prepare_process()
     connection = PeerConnection(socket_fd)
     os.set_inheritable(memory_fd, False)
     init = connection.read_init()
-    sys.path[:] = init.import_path
-    del sys.argv[1:]
-    EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))
-    if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
-        ImportLog(Path(import_log)).start_recording()
+    _prepare_imports(init)
     stop_signals = StopSignals()
     stop_signals.install()
     install_record_factory()
@@ -198,7 +198,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
         os.close(memory_fd)
         socket_fd, memory_fd = serve_forks(connection.socket)
         # The rest of this function runs in each forked worker.
-        prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+        prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # A fork does not inherit this setting.
         stop_signals.received = False
         stop_signals.install()
         guard.reset_after_fork()
@@ -209,13 +209,22 @@ def main(socket_fd: int, memory_fd: int) -> None:
 
 
 def _prepare_process() -> None:
-    prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    gc.freeze()
+    prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # The process must not outlive its reaper.
+    gc.freeze()  # Later collections need not visit Quorate's own modules.
     gc.enable()
     open_closed_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
     faulthandler.enable(sys.stderr.fileno(), all_threads=False)
+
+
+def _prepare_imports(init: InitWorker) -> None:
+    """Give the application's modules the peer's import path, no command-line arguments and a default client."""
+    sys.path[:] = init.import_path
+    del sys.argv[1:]
+    EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))
+    if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
+        ImportLog(Path(import_log)).start_recording()
 
 
 def _run_worker(
@@ -230,6 +239,7 @@ def _run_worker(
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
     state = SharedState(memory_fd)
+    # On SIGWINCH, which the peer sends, the stacks are dumped to the shared memory even while the GIL is held.
     os.lseek(memory_fd, DUMP_OFFSET, os.SEEK_SET)
     faulthandler.register(signal.SIGWINCH, memory_fd, all_threads=True)
     try:

@@ -18,7 +18,7 @@ from quorate.node.handlers.context import Context, current_or_none, set_current
 from quorate.node.handlers.threads import start_worker_thread
 from quorate.node.invocation.event_loops import switch_loop
 from quorate.node.invocation.interruption import call_interruptibly
-from quorate.node.workers.process.attribution import Attributable, NotingTaskFactory, find_owner
+from quorate.node.workers.process.attribution import Attributable, AttributingTaskFactory, find_owner
 from quorate.node.workers.protocol.shared_state import ABANDONED, NO_SLOT, ActivityKind, SharedState
 
 MIN_EXECUTOR_THREADS = 32
@@ -37,25 +37,26 @@ class AttemptExecutor(ThreadPoolExecutor):
         super().__init__(threads, "quorate-async")
         self._state = state
         self._calls: dict[Future[Any], Context] = {}
+        """The context of the attempt that has made each unfinished call. That of a step counts for its workflow."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if (context := current_or_none()) is None:
             return super().submit(fn, *args, **kwargs)
         future = super().submit(
-            self._run_noted, find_owner(context), partial(call_interruptibly, context, fn, args, kwargs)
+            self._run_attributed, find_owner(context), partial(call_interruptibly, context, fn, args, kwargs)
         )
         self._calls[future] = context.origin or context
         future.add_done_callback(self._calls.pop)
         return future
 
-    def _run_noted(self, owner: Attributable | None, call: Callable[[], T]) -> T:
-        note = self._state.enter(NO_SLOT if owner is None else owner.slot, ActivityKind.CALL)
-        if note == ABANDONED:
+    def _run_attributed(self, owner: Attributable | None, call: Callable[[], T]) -> T:
+        activity_id = self._state.enter(NO_SLOT if owner is None else owner.slot, ActivityKind.CALL)
+        if activity_id == ABANDONED:
             raise CancelledError
         try:
             return call()
         finally:
-            self._state.leave(note)
+            self._state.leave(activity_id)
 
     def has_leaked_threads(self, running: Iterable[Context]) -> bool:
         """Return whether half of the executor's threads run calls of attempts that are no longer `running`.
@@ -66,7 +67,8 @@ class AttemptExecutor(ThreadPoolExecutor):
         if len(self._calls) < limit:
             return False
         contexts = set(running)
-        return sum([call.running() and owner not in contexts for call, owner in self._calls.copy().items()]) >= limit
+        leaked = [call for call, owner in self._calls.copy().items() if call.running() and owner not in contexts]
+        return len(leaked) >= limit
 
     def has_calls(self, context: Context) -> bool:
         """Return whether a call of `asyncio.to_thread` by an attempt is still running."""
@@ -76,9 +78,11 @@ class AttemptExecutor(ThreadPoolExecutor):
 def _create_greenlet_loop() -> asyncio.AbstractEventLoop:
     """Create a loop for gevent, where it shares a thread, and thus `get_running_loop`, with those of workflows."""
     selector: Any = selectors.DefaultSelector()
-    select, other_loop = selector.select, None
+    select = selector.select
+    other_loop = None
 
     def select_without_loop(timeout: float | None = None) -> Any:
+        """Let other greenlets run, and give them back the running loop that they had when they last ran."""
         nonlocal other_loop
         with switch_loop(other_loop):
             events = select(timeout)
@@ -100,7 +104,9 @@ class HandlerLoop:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._is_closed = False
-        self._closing = False
+        """Whether the loop accepts no more callbacks."""
+        self._may_exit = False
+        """Whether `close` has stopped the loop. After any other stop, its thread runs it again."""
         self._tasks: set[asyncio.Task[None]] = set()
         """Strong references to the running tasks, which asyncio itself references only weakly."""
 
@@ -124,8 +130,8 @@ class HandlerLoop:
         callback()
 
     def _install_task_factory(self, loop: asyncio.AbstractEventLoop) -> None:
-        if not isinstance(factory := loop.get_task_factory(), NotingTaskFactory):
-            loop.set_task_factory(NotingTaskFactory(self._state, factory))
+        if not isinstance(factory := loop.get_task_factory(), AttributingTaskFactory):
+            loop.set_task_factory(AttributingTaskFactory(self._state, factory))
 
     def spawn(
         self, function: Callable[[], Coroutine[Any, Any, None]], variables: contextvars.Context, owner: Context
@@ -166,10 +172,11 @@ class HandlerLoop:
             self._thread.join()
 
     def _stop(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._closing = True
+        self._may_exit = True
         loop.stop()
 
     def _ensure_started(self) -> asyncio.AbstractEventLoop:
+        """Create the loop and its thread. If the host refuses the thread, callbacks wait for `ensure_thread`."""
         if self._loop is None:
             # A loop keeps the context variables of its creator, which may be a workflow.
             self._loop = contextvars.Context().run(self._create_loop)
@@ -180,8 +187,8 @@ class HandlerLoop:
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         asyncio.set_event_loop(loop)
-        with asyncio.Runner(loop_factory=lambda: loop):
-            while not self._closing:
+        with asyncio.Runner(loop_factory=lambda: loop):  # At its exit, it cancels the remaining tasks.
+            while not self._may_exit:
                 try:
                     loop.run_forever()
                 except (SystemExit, KeyboardInterrupt) as error:

@@ -50,10 +50,12 @@ class ImportLog:
             file = arguments[1] if event == "compile" else getattr(arguments[0], "co_filename", None)
             if isinstance(file, str) and file.endswith(".py"):
                 self._record([_to_entry(os.path.realpath(file))])
+        # A package whose modules `pkgutil` lists also depends on the modules that are added to it later.
         elif event == "os.listdir" and sys._getframe(1).f_globals.get("__name__") == "pkgutil":
             self._record([os.path.join(arguments[0], "*")])
 
     def _record(self, paths: Iterable[str]) -> None:
+        """Append the paths that the log lacks, with the symbolic links in their directories resolved."""
         with contextlib.suppress(OSError):
             entries = {os.path.join(os.path.realpath(head), tail) for head, tail in map(os.path.split, paths)}
             if new := entries - self._recorded:

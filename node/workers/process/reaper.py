@@ -66,17 +66,19 @@ def supervise(worker: int, parent: int, *, adopts: bool = True) -> int:
     if adopts:
         _kill_descendants()
     else:
-        _kill(-worker)
+        _kill(-worker)  # A negative ID names the process group.
     return SIGNAL_EXIT_BASE - code if code < 0 else code
 
 
 def _wait_for(worker: int, parent: int) -> int:
     """Collect exited children until the worker is among them, and return its exit code."""
     while True:
-        while (exited := os.waitpid(-1, os.WNOHANG))[0]:
-            if exited[0] == worker:
-                return os.waitstatus_to_exitcode(exited[1])
-        if os.getppid() != parent:
+        pid, status = os.waitpid(-1, os.WNOHANG)
+        if pid == worker:
+            return os.waitstatus_to_exitcode(status)
+        if pid:
+            continue  # An adopted descendant has exited, and more may have.
+        if os.getppid() != parent:  # The parent has exited.
             _kill(worker)
         if signal.sigwait({signal.SIGCHLD, signal.SIGALRM, KILL_SIGNAL}) == KILL_SIGNAL:
             _kill(worker)
@@ -108,6 +110,7 @@ def _list_children() -> list[int]:
 def _read_parent(pid: str) -> int | None:
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
+            # The line is "PID (NAME) STATE PARENT ...", and the name may contain spaces and parentheses.
             return int(file.read().rpartition(b")")[2].split()[1])
     except (OSError, IndexError):
         return None  # The process has exited or is hidden.

@@ -34,9 +34,12 @@ class ThreadPool(Generic[T]):
         self._idle: list[threading.Lock] = []
         """One held lock for each idle thread. The last thread is woken first, because its connections are warm."""
         self._waking = False
+        """Whether a thread has been woken or started, and has yet to look at the queues."""
         self._threads = 0
         self._running = {self._queue: 0, self._extra_queue: 0}
-        self._limit = self._extra_limit = 1
+        """The number of running jobs from each queue."""
+        self._limit = 1
+        self._extra_limit = 1
         self._latest = self._extra_queue
         """The queue of the job that started last."""
         self._closed = False
@@ -52,14 +55,16 @@ class ThreadPool(Generic[T]):
 
     def set_limit(self, limit: int, extra_limit: int = 1) -> None:
         with self._lock:
-            self._limit, self._extra_limit = limit, extra_limit
+            self._limit = limit
+            self._extra_limit = extra_limit
             self._wake_one()
 
     def ensure_thread(self) -> bool:
         """Find a thread for a job that may start. Return False if the host refuses to start one."""
         with self._lock:
             self._wake_one()
-            return self._waking or not self._start_threads or self._select_queue() is None
+            needs_thread = self._start_threads and self._select_queue() is not None
+            return self._waking or not needs_thread
 
     def close(self) -> None:
         """Discard the waiting jobs, and let each thread exit after its current job."""
@@ -86,17 +91,21 @@ class ThreadPool(Generic[T]):
 
     def _select_queue(self) -> LocalQueue[T] | None:
         """Return the queue whose first job may start now, if any."""
-        running, extra = self._running.values()
-        if running + extra >= max(self._limit, self._extra_limit):
+        ordinary = self._running[self._queue]
+        extra = self._running[self._extra_queue]
+        if ordinary + extra >= max(self._limit, self._extra_limit):
             return None
-        ordinary = self._queue if self._queue and running < self._limit else None
-        if not self._extra_queue or extra >= self._extra_limit:
-            return ordinary
-        is_ordinary_turn = running < extra or (running == extra and self._latest is self._extra_queue)
-        return ordinary if ordinary is not None and is_ordinary_turn else self._extra_queue
+        may_start_ordinary = bool(self._queue) and ordinary < self._limit
+        may_start_extra = bool(self._extra_queue) and extra < self._extra_limit
+        if not may_start_extra:
+            return self._queue if may_start_ordinary else None
+        is_ordinary_next = ordinary < extra or (ordinary == extra and self._latest is self._extra_queue)
+        return self._queue if may_start_ordinary and is_ordinary_next else self._extra_queue
 
     def _run_next(self, queue: LocalQueue[T]) -> None:
-        job, self._latest = queue.pop(), queue
+        """Run the first job of a queue. The caller holds the lock, which is released while the job runs."""
+        job = queue.pop()
+        self._latest = queue
         self._running[queue] += 1
         self._wake_one()
         self._lock.release()
@@ -107,7 +116,7 @@ class ThreadPool(Generic[T]):
             self._running[queue] -= 1
 
     def _wait(self, wake: threading.Lock) -> bool:
-        """Wait to be woken. Return False if the thread should exit instead."""
+        """Release the pool's lock and wait to be woken. Return False if the thread should exit instead."""
         timeout_s = IDLE_TIMEOUT_S if self._threads > self._min_threads else -1
         self._idle.append(wake)
         self._lock.release()
@@ -115,7 +124,7 @@ class ThreadPool(Generic[T]):
             woken = wake.acquire(timeout=timeout_s)
         finally:
             self._lock.acquire()
-        if woken or wake.acquire(blocking=False):
+        if woken or wake.acquire(blocking=False):  # It may have been woken between the timeout and the lock.
             self._waking = False
             return True
         self._idle.remove(wake)

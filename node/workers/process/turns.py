@@ -85,6 +85,7 @@ class Turn:
             return self._wake() if must_wake or self._is_woken else Wakeup.NOTHING
 
     def _wake(self) -> Wakeup:
+        """Give the turn to a waiting function. If a thread has the turn, leave the event for that thread."""
         if self.state is TurnState.IDLE:
             wakeup = Wakeup.QUEUE
         elif self.state is TurnState.BLOCKED:

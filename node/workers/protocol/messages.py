@@ -117,11 +117,13 @@ class SignalAttempt(_Message):
     """Tell an attempt why it was cancelled, that the peer lost its lease, or both."""
 
     slot: int
-    cancelled: str
-    lost: bool
+    cancel_reason: str
+    has_lost_lease: bool
 
 
 class HandlerResponse(_Message):
+    """The answer to the `HandlerRequest` with the same `number`."""
+
     number: int
     response: RpcResponse
 
@@ -321,5 +323,5 @@ class FrameReader(Generic[T]):
                 break
             position = start + size
             messages.append(self._decode(buffer[start:position]))
-        del buffer[:position]
+        del buffer[:position]  # An incomplete frame stays for the next call.
         return messages

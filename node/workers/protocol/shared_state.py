@@ -1,7 +1,12 @@
 """The memory that a peer shares with one worker.
 
 It holds the facts that must be readable when the other side has crashed, is frozen or holds the GIL, and therefore
-cannot answer a message.
+cannot answer a message. It has four parts, in this order:
+
+1. The heartbeats, the end of the lease and the size of the activity table.
+2. Two values for each *slot*, which is the place of one attempt: its start time, and the peer's mark.
+3. The table of *activities*, with an entry for each thread that is executing the application's code.
+4. The stacks that `faulthandler` has dumped.
 
 Invariants:
 - Each shared field has one writer while its attempt is with the worker.
@@ -27,21 +32,38 @@ SLOTS = 16_384
 NO_SLOT = -1
 """Stands for code that belongs to no running attempt, such as a background task."""
 ABANDONED = -1
-"""Returned by `SharedState.enter` instead of a note."""
-NOTES = 4_096
-"""The number of threads whose activity can be noted at once. Further threads run without a note."""
+"""Returned by `SharedState.enter` instead of an activity's ID."""
+MAX_ACTIVITIES = 4_096
+"""The number of threads whose activity can be recorded at once. Further threads run without an entry."""
 CRASH_HEADER = "Fatal Python error: "
-_HEARTBEAT, _LEASE, _THREAD_BEAT, _NOTES_USED, _FIRST_SLOT = 0, 1, 2, 3, 4
-_REVOKED, _ABANDONED = 1.0, 2.0
-_NOTE = struct.Struct("qQQdq")
-"""An `Activity`. Its kind is written last, and is 0 while the note is unused."""
-_FIRST_NOTE = _FIRST_SLOT + 2 * SLOTS
-_NOTE_VALUES = _NOTE.size // 8
-_SINCE, _KIND = 3, 4
-DUMP_OFFSET = 8 * _FIRST_NOTE + _NOTE.size * NOTES
+
+# All positions except offsets count values of eight bytes.
+_VALUE_BYTES = 8
+_HEARTBEAT = 0
+_LEASE = 1
+_THREAD_BEAT = 2
+_TABLE_SIZE = 3
+_FIRST_START = 4
+_FIRST_MARK = 5
+_SLOT_VALUES = 2
+
+# The marks that the peer can give to a slot.
+_REVOKED = 1.0
+_ABANDONED = 2.0
+
+_ENTRY = struct.Struct("qQQdq")
+"""An `Activity`. Its kind is written last, and is 0 while the entry is unused."""
+_ENTRY_VALUES = _ENTRY.size // _VALUE_BYTES
+_FIRST_ENTRY = _FIRST_START + _SLOT_VALUES * SLOTS
+_FIRST_SINCE = _FIRST_ENTRY + 3
+_FIRST_KIND = _FIRST_ENTRY + 4
+_TABLE_OFFSET = _VALUE_BYTES * _FIRST_ENTRY
+
+DUMP_OFFSET = _TABLE_OFFSET + _ENTRY.size * MAX_ACTIVITIES
 """The position from which `faulthandler` appends the stacks of a worker that crashes or whose GIL is held."""
 _SIZE_BYTES = DUMP_OFFSET + 4 * 1024 * 1024
 _OUTERMOST_FRAMES = (" in call_interruptibly\n", " in await_interruptibly\n", " in _resume\n")
+"""How the frames end, in a dump, from which a worker calls the application's code."""
 _MEMORY_DIRECTORY = "/dev/shm"
 
 
@@ -64,7 +86,9 @@ class Activity(NamedTuple):
 
     slot: int
     thread: int
+    """The thread's identifier in Python, which dumps also show."""
     native_id: int
+    """The thread's identifier in the kernel, with which the peer reads its CPU time."""
     since: float
     kind: ActivityKind
 
@@ -89,14 +113,15 @@ class SharedState:
         """Map a file from `create_memory_file`, or anonymous memory for a worker in this process."""
         self._memory = mmap.mmap(fd, _SIZE_BYTES)
         self._values = memoryview(self._memory).cast("d")
-        self._free_notes = list(range(NOTES))[::-1]
+        self._free_ids = list(reversed(range(MAX_ACTIVITIES)))
+        """The unused entries of the table. Low ones are taken first, so that the peer reads only a short table."""
 
     def close(self) -> None:
         """Release the memory and its descriptor, which would otherwise stay open until a full garbage collection."""
         self._values.release()
         self._memory.close()
 
-    # --- Written by the worker ---
+    # --- Heartbeats, which the worker writes ---
 
     def beat(self) -> None:
         self._values[_HEARTBEAT] += 1
@@ -113,57 +138,90 @@ class SharedState:
     def thread_beat_at(self) -> float:
         return self._values[_THREAD_BEAT]
 
+    # --- Slots. The worker writes the start time, and the peer writes the mark ---
+
+    def reset(self, slot: int) -> None:
+        """Clear a slot before the peer sends its next attempt."""
+        self._values[_FIRST_START + _SLOT_VALUES * slot] = 0.0
+        self._values[_FIRST_MARK + _SLOT_VALUES * slot] = 0.0
+
     def begin(self, slot: int) -> bool:
         """Record that an attempt starts now. Return False if the peer has revoked it."""
-        self._values[_FIRST_SLOT + 2 * slot] = time.monotonic()
-        return not self._values[_FIRST_SLOT + 2 * slot + 1]
+        self._values[_FIRST_START + _SLOT_VALUES * slot] = time.monotonic()
+        return not self._values[_FIRST_MARK + _SLOT_VALUES * slot]
+
+    def started_at(self, slot: int) -> float:
+        """Return the monotonic time at which an attempt started, or 0 if it has not started."""
+        return self._values[_FIRST_START + _SLOT_VALUES * slot]
+
+    def revoke(self, slot: int) -> bool:
+        """Prevent an attempt from starting. Return False if it may have started."""
+        if self.started_at(slot):
+            return False
+        self._values[_FIRST_MARK + _SLOT_VALUES * slot] = _REVOKED
+        return not self.started_at(slot)  # The worker may have begun it just before the mark.
+
+    def abandon(self, slot: int) -> None:
+        """Prevent an attempt from executing any more code. It has stopped if it has no activity afterwards."""
+        self._values[_FIRST_MARK + _SLOT_VALUES * slot] = _ABANDONED
+
+    def is_abandoned(self, slot: int) -> bool:
+        return slot != NO_SLOT and self._values[_FIRST_MARK + _SLOT_VALUES * slot] == _ABANDONED
+
+    # --- Activities, which the worker writes ---
 
     def enter(self, slot: int, kind: ActivityKind) -> int:
-        """Note that the calling thread runs code of an attempt. Return the note, or `ABANDONED` if it must not."""
+        """Record that the calling thread runs code of an attempt.
+
+        Returns:
+            The ID to pass to `leave`, or `ABANDONED` if the thread must not run that code.
+        """
         try:
-            note = self._free_notes.pop()
+            activity_id = self._free_ids.pop()
         except IndexError:
-            note = NOTES
+            activity_id = MAX_ACTIVITIES  # The table is full, and `leave` ignores this ID.
         else:
-            if note >= self._values[_NOTES_USED]:
-                self._values[_NOTES_USED] = max(note + 1, NOTES - len(self._free_notes))
-            offset = 8 * _FIRST_NOTE + _NOTE.size * note
-            _NOTE.pack_into(
+            if activity_id >= self._values[_TABLE_SIZE]:
+                # Another thread may have taken a higher ID meanwhile, whose entry the size must still cover.
+                self._values[_TABLE_SIZE] = max(activity_id + 1, MAX_ACTIVITIES - len(self._free_ids))
+            offset = _TABLE_OFFSET + _ENTRY.size * activity_id
+            _ENTRY.pack_into(
                 self._memory, offset, slot, threading.get_ident(), threading.get_native_id(), time.monotonic(), kind
             )
         if self.is_abandoned(slot):
-            self.leave(note)
+            self.leave(activity_id)
             return ABANDONED
-        return note
+        return activity_id
 
-    def is_abandoned(self, slot: int) -> bool:
-        return slot != NO_SLOT and self._values[_FIRST_SLOT + 2 * slot + 1] == _ABANDONED
-
-    def leave(self, note: int) -> None:
-        if 0 <= note < NOTES:
-            self._values[_FIRST_NOTE + _NOTE_VALUES * note + _KIND] = 0.0
-            self._free_notes.append(note)
+    def leave(self, activity_id: int) -> None:
+        if 0 <= activity_id < MAX_ACTIVITIES:
+            self._values[_FIRST_KIND + _ENTRY_VALUES * activity_id] = 0.0
+            self._free_ids.append(activity_id)
 
     def renew(self, activity: Activity) -> None:
         """Record that an activity has made progress, so that its age begins anew."""
-        for note, each in self._read_notes().items():
+        for activity_id, each in self._read_table().items():
             if each == activity:
-                self._values[_FIRST_NOTE + _NOTE_VALUES * note + _SINCE] = time.monotonic()
+                self._values[_FIRST_SINCE + _ENTRY_VALUES * activity_id] = time.monotonic()
 
     def activities(self) -> list[Activity]:
-        return list(self._read_notes().values())
+        return list(self._read_table().values())
 
-    def _read_notes(self) -> dict[int, Activity]:
-        start = 8 * _FIRST_NOTE
-        notes = _NOTE.iter_unpack(self._memory[start : start + _NOTE.size * min(NOTES, int(self._values[_NOTES_USED]))])
+    def _read_table(self) -> dict[int, Activity]:
+        """Return the entries that are in use, by ID."""
+        count = min(MAX_ACTIVITIES, int(self._values[_TABLE_SIZE]))
+        entries = _ENTRY.iter_unpack(self._memory[_TABLE_OFFSET : _TABLE_OFFSET + _ENTRY.size * count])
         return {
-            note: Activity(slot, thread, native_id, since, ActivityKind(kind))
-            for note, (slot, thread, native_id, since, kind) in enumerate(notes)
+            activity_id: Activity(slot, thread, native_id, since, ActivityKind(kind))
+            for activity_id, (slot, thread, native_id, since, kind) in enumerate(entries)
             if ActivityKind.LOOP <= kind <= ActivityKind.CALL
         }
 
+    # --- Dumps, which `faulthandler` writes in the worker ---
+
     def dumped_frames(self, thread: int) -> list[str]:
-        """Return the formatted frames of the application in the latest dump of a thread, outermost first."""
+        """Return the application's frames in the latest dump of a thread, outermost first and as in a traceback."""
+        # A stack begins with "Thread 0x..." or "Current thread 0x...". Indented frames follow, innermost first.
         stacks = re.findall(rf"hread 0x0*{thread:x} .*\n((?:  .*\n)*)", self._read_dump())
         frames = stacks[-1].splitlines(keepends=True) if stacks else []
         inside = takewhile(lambda frame: not frame.endswith(_OUTERMOST_FRAMES), frames)
@@ -180,25 +238,7 @@ class SharedState:
         end = self._memory.find(b"\0", DUMP_OFFSET)
         return self._memory[DUMP_OFFSET : end if end >= 0 else None].decode("utf-8", "replace")
 
-    def started_at(self, slot: int) -> float:
-        """Return the monotonic time at which an attempt started, or 0 if it has not started."""
-        return self._values[_FIRST_SLOT + 2 * slot]
-
-    # --- Written by the peer ---
-
-    def reset(self, slot: int) -> None:
-        self._values[_FIRST_SLOT + 2 * slot] = self._values[_FIRST_SLOT + 2 * slot + 1] = 0.0
-
-    def revoke(self, slot: int) -> bool:
-        """Prevent an attempt from starting. Return False if it may have started."""
-        if self.started_at(slot):
-            return False
-        self._values[_FIRST_SLOT + 2 * slot + 1] = _REVOKED
-        return not self.started_at(slot)
-
-    def abandon(self, slot: int) -> None:
-        """Prevent an attempt from executing any more code. It has stopped if it has no activity afterwards."""
-        self._values[_FIRST_SLOT + 2 * slot + 1] = _ABANDONED
+    # --- The lease, which the peer writes ---
 
     def set_lease(self, valid_until: float) -> None:
         """Publish the time, on the host's boot clock, until which the peer can rely on its lease."""

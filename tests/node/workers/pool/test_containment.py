@@ -12,7 +12,7 @@ from quorate.node.system.host import ThreadUsage
 from quorate.node.workers.pool import health
 from quorate.node.workers.pool.culprits import describe_location
 from quorate.node.workers.pool.health import GilHold
-from quorate.node.workers.protocol.shared_state import ABANDONED, NOTES, Activity, ActivityKind, SharedState
+from quorate.node.workers.protocol.shared_state import ABANDONED, MAX_ACTIVITIES, Activity, ActivityKind, SharedState
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned
 from tests.node.workers import bad_handlers, handlers
 from tests.node.workers.harness import PoolHarness, error_type, is_alive, pool_harness, value_of
@@ -27,24 +27,24 @@ def requeued(outcome: AttemptOutcome) -> Returned:
     return outcome
 
 
-def test_abandoned_attempt_enters_no_further_code_and_leaves_no_note() -> None:
+def test_abandoned_attempt_enters_no_further_code_and_leaves_no_activity() -> None:
     state = SharedState()
-    note = state.enter(7, CALL)
+    activity_id = state.enter(7, CALL)
     state.abandon(7)
     assert [(activity.slot, activity.kind) for activity in state.activities()] == [(7, CALL)]
-    state.leave(note)
+    state.leave(activity_id)
     assert state.enter(7, ActivityKind.LOOP) == ABANDONED
     assert state.activities() == []
     assert state.enter(8, ActivityKind.LOOP) != ABANDONED
 
 
-def test_threads_beyond_the_limit_run_without_a_note() -> None:
+def test_threads_beyond_the_limit_run_without_an_entry() -> None:
     state = SharedState()
-    notes = [state.enter(0, ActivityKind.CALL) for _ in range(NOTES + 1)]
-    assert ABANDONED not in notes
-    assert len(state.activities()) == NOTES
-    for note in notes:
-        state.leave(note)
+    activity_ids = [state.enter(0, ActivityKind.CALL) for _ in range(MAX_ACTIVITIES + 1)]
+    assert ABANDONED not in activity_ids
+    assert len(state.activities()) == MAX_ACTIVITIES
+    for activity_id in activity_ids:
+        state.leave(activity_id)
     assert state.activities() == []
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.node.workers.pool.pool import HandlerEstimate
+from quorate.node.workers.pool.estimates import HandlerEstimate
 
 
 @pytest.mark.parametrize(("ran_ms", "cpu_ms", "count"), [(0.02, 0.02, 32), (10.0, 1.0, 2), (6.0, 6.0, 0), (30.0, 0, 0)])

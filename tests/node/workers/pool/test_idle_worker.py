@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import quorate
-from quorate.node.workers.pool.supervisor import REST_S, SCHEDULE_SOON_S
+from quorate.node.workers.pool.supervisor import SCHEDULE_SOON_S, START_HOOKS_INTERVAL_S
 from quorate.node.workers.pool.worker import IDLE_TIMEOUT_S
 from quorate.node.workers.protocol.messages import LogFailure
 from quorate.scheduling.model.task import TaskError, TaskId
@@ -102,7 +102,7 @@ async def test_start_hooks_run_again_after_a_long_rest(tmp_path: Path, monkeypat
         await rest(harness)
         harness.pool._check()
         assert not harness.workers
-        harness.pool.supervisor._served_at -= REST_S
+        harness.pool.supervisor._served_at -= START_HOOKS_INTERVAL_S
         await harness.wait_until(lambda: any(worker.ready for worker in harness.workers), "a worker has started")
         assert (tmp_path / "starts").read_text().split() == ["started", "started"]
         await rest(harness)

@@ -11,7 +11,7 @@ import pytest
 
 from quorate.consensus.protocol.commands import Refused
 from quorate.node.system.clock import BOOT_CLOCK
-from quorate.node.workers.pool.pool import SHORT_WORK_MS, HandlerEstimate
+from quorate.node.workers.pool.estimates import SHORT_WORK_MS, HandlerEstimate
 from quorate.node.workers.protocol.messages import FromWorker
 from quorate.scheduling.model.task import Returned
 from tests.node.workers.harness import PoolHarness, error_type, pool_harness, unstarted, value_of

@@ -82,7 +82,7 @@ async def test_outbox_hooks_see_every_delivery_before_the_stop_hooks_even_if_one
 async def test_outbox_hooks_that_are_skipped_are_logged_with_their_task(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("quorate.node.workers.pool.pool.DELIVERIES_MAX", 1)
+    monkeypatch.setattr("quorate.node.workers.pool.notices.DELIVERIES_MAX", 1)
     monkeypatch.setattr("quorate.node.workers.process.runner.DELIVERIES_MAX", 0)
     now = datetime.now(UTC)
     async with pool_harness(registry=registry_with(quorate.on_outbox_delivery(lambda _: None))) as harness:
