@@ -22,7 +22,7 @@ def end_idle_timeout(harness: PoolHarness) -> None:
         worker.active_at -= IDLE_TIMEOUT_S
 
 
-async def rest(harness: PoolHarness) -> None:
+async def scale_to_zero(harness: PoolHarness) -> None:
     end_idle_timeout(harness)
     supervisor = harness.pool.supervisor
     await harness.wait_until(lambda: not supervisor.workers and supervisor._server is None, "all have stopped")
@@ -31,7 +31,7 @@ async def rest(harness: PoolHarness) -> None:
 async def test_peer_without_a_worker_stays_ready_and_starts_one_for_the_next_attempt() -> None:
     async with pool_harness(processes=True, stops_last_worker=True) as harness:
         slots = harness.pool.slots
-        await rest(harness)
+        await scale_to_zero(harness)
         harness.pool.supervisor._served_at -= 3_600
         harness.pool._check()
         assert not harness.workers
@@ -44,7 +44,7 @@ async def test_peer_without_a_worker_stays_ready_and_starts_one_for_the_next_att
 
 async def test_failure_that_a_worker_must_log_starts_one() -> None:
     async with pool_harness(processes=True, stops_last_worker=True) as harness:
-        await rest(harness)
+        await scale_to_zero(harness)
         harness.pool.log_failure(LogFailure(TaskId("task"), "t.gate", 1, TaskError("ProcessDied", "lost"), ""))
         await harness.wait_until(lambda: not harness.pool.needs_shared_worker(), "the failure has been sent")
         assert [worker.ready for worker in harness.workers] == [True]
@@ -67,7 +67,7 @@ async def test_last_worker_stays_while_a_schedule_is_due_soon() -> None:
         harness.pool._check()
         assert [worker.serving for worker in harness.workers] == [True]
         harness.pool.supervisor.find_next_schedule_s = lambda: SCHEDULE_SOON_S + 1
-        await rest(harness)
+        await scale_to_zero(harness)
 
 
 async def test_pool_knows_when_the_next_schedule_is_due(tmp_path: Path) -> None:
@@ -95,14 +95,16 @@ def record_start():
 """
 
 
-async def test_start_hooks_run_again_after_a_long_rest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_start_hooks_run_again_after_a_long_time_without_a_worker(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "relaying.py").write_text(START_HOOK)
     monkeypatch.syspath_prepend(tmp_path)
     async with pool_harness(processes=True, modules=("relaying",), stops_last_worker=True) as harness:
-        await rest(harness)
+        await scale_to_zero(harness)
         harness.pool._check()
         assert not harness.workers
         harness.pool.supervisor._served_at -= START_HOOKS_INTERVAL_S
         await harness.wait_until(lambda: any(worker.ready for worker in harness.workers), "a worker has started")
         assert (tmp_path / "starts").read_text().split() == ["started", "started"]
-        await rest(harness)
+        await scale_to_zero(harness)
