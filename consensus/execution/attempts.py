@@ -99,7 +99,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
     """Build the description that the workers need to run a task whose claim was applied at the monotonic time `now`."""
     options, runtime = task.options or DEFAULT_OPTIONS, task.runtime
     workflow = machine.workflows.get(task.id) if runtime is not None and runtime.has_journal else None
-    is_failing = runtime is not None and runtime.failing
+    is_failing = runtime is not None and runtime.failure_handler.is_active
     return Attempt(
         task=task.id,
         handler=task.current_handler,
@@ -124,8 +124,8 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         occurrence_ms=options.occurrence_ms,
         checkpoints=machine.kv.resume_candidates(task.id),
         on_partition=on_partition(task),
-        version="" if runtime is None else runtime.version,
-        rollouts=() if runtime is None else runtime.rollouts,
+        version="" if runtime is None else runtime.variants.version,
+        rollouts=() if runtime is None else runtime.variants.rollouts,
         group_size=0 if runtime is None else runtime.group_size,
         clock_offset_ms=clock_offset_ms(machine.scheduling_ms, now),
         id_key=machine.id_key,

@@ -117,7 +117,9 @@ def _describe_failure(task: Task | NewTask, failure: FailureType, outcome: Faile
         delay_ms=outcome.delay_ms,
         retry=task.retry,
         has_failure_handler=task.options is not None and task.options.on_failure is not None,
-        in_failure_handler=isinstance(task, Task) and task.runtime is not None and task.runtime.failing,
+        in_failure_handler=isinstance(task, Task)
+        and task.runtime is not None
+        and task.runtime.failure_handler.is_active,
         dependents=dependents,
         ran_ms=outcome.ran_ms,
     )

@@ -12,7 +12,6 @@ from typing import NamedTuple
 import msgspec
 
 from quorate.consensus.fsm.records.keys import KeyUse, name_superseded
-from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME
 from quorate.consensus.fsm.store.updates import is_repeated
 from quorate.consensus.protocol.commands import FinishedDependency, Refused, Rejection, RetryTask
 from quorate.consensus.protocol.levels import pack
@@ -24,6 +23,7 @@ from quorate.conversion.plain import TAG
 from quorate.scheduling.model.addresses import Address
 from quorate.scheduling.model.failures import retry_point_of
 from quorate.scheduling.model.retries import RetryEffect, RetryFrom, RetryPoint, assess_retry
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
 
@@ -255,7 +255,7 @@ def find_retry_effect(replica: Replica, task: Task, choice: RetryFrom | None) ->
 
 def _find_child_risks(replica: Replica, task: Task) -> RetryPoint:
     risks = RetryPoint()
-    for call, handler in ((task.runtime or EMPTY_RUNTIME).repeated_workflows or {}).items():
+    for call, handler in ((task.runtime or EMPTY_RUNTIME).retry_outlook.repeated_workflows or {}).items():
         child = replica.find(call)
         obstacle = "journal_lost" if child is None else replica.machine.find_obstacle(child)
         if child is None or obstacle == "journal_lost":

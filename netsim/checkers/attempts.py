@@ -341,7 +341,7 @@ class FailureHandledOnce(LedgerChecker):
         elif event.state is State.FAILED:
             if task not in self._failing:
                 raise self.bad_entry(f"marks task {task} as failed without running its failure handler")
-            handled = event.record.runtime.handled if event.record.runtime is not None else None
+            handled = event.record.runtime.failure_handler.result if event.record.runtime is not None else None
             is_simulated = event.record.current_handler == HANDLER  # The results of user handlers cannot be predicted.
             if is_simulated and handled is not None and not is_result_of(handled, event.fence):
                 raise self.violation(

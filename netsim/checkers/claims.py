@@ -222,7 +222,7 @@ class PriorityOrder(LedgerChecker):
             queue.ready.setdefault(record.priority, {})[event.task] = entry.elapsed
         elif event.kind == "running" and priority is not None:
             # A dependency runs with the priority that it has inherited.
-            is_inherited = record.runtime is not None and record.runtime.inherited_priority is not None
+            is_inherited = record.runtime is not None and record.runtime.inherited.priority is not None
             if not is_inherited:
                 self._check_start(entry, event, queue, priority)
 

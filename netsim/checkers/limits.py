@@ -134,7 +134,12 @@ class ThrottlesEnforced(LedgerChecker):
             key = self._workflows.pop(event.task, None)
             if key is not None:
                 self._running.get(key, set()).discard(event.task)
-        elif event.kind == "running" and runtime is not None and runtime.has_journal and not runtime.failing:
+        elif (
+            event.kind == "running"
+            and runtime is not None
+            and runtime.has_journal
+            and not runtime.failure_handler.is_active
+        ):
             self._workflows[event.task] = key_of(event.record)
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:

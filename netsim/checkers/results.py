@@ -199,7 +199,7 @@ class AtomicEffects(LedgerChecker):
 def _is_success(event: TaskEvent) -> bool:
     """Return whether an attempt succeeded. If it ran the failure handler, its task has failed nevertheless."""
     runtime = event.record.runtime
-    is_handled = event.state is State.FAILED and runtime is not None and runtime.handled is not None
+    is_handled = event.state is State.FAILED and runtime is not None and runtime.failure_handler.result is not None
     return event.state is State.SUCCEEDED or is_handled
 
 

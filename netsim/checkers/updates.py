@@ -88,12 +88,12 @@ class StartSignalsDelivered(_RunChecker):
             run = runs[task][1]
             if (run.seq, index) <= latest.get(key, (0, 0)):
                 raise self.violation(f"workflow {task} read the signal {value} for {key} before an earlier one")
-            if run.runtime is not None and run.runtime.dropped_signals and task not in forced:
+            if run.runtime is not None and run.runtime.summary.dropped_signals and task not in forced:
                 raise self.violation(f"workflow {task} dropped signals although it had read the signal {value}")
             latest[key] = run.seq, index
         for key, run in runs.values():
             if run.runtime is not None and (run.state is State.FAILED or run.id in forced):
-                unread[key] -= run.runtime.dropped_signals
+                unread[key] -= run.runtime.summary.dropped_signals
         for key, count in (+unread).items():
             raise self.violation(f"{count} signals for {key} were neither read nor kept by a failed run")
 

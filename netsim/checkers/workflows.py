@@ -112,7 +112,7 @@ class SignalsDeliveredOnce(Checker):
             if found is None or found.state not in TERMINAL_STATES:
                 continue
             # An attempt that was stopped may have read signals without reporting it.
-            unread = found.runtime.unread_signals if found.runtime else 0
+            unread = found.runtime.summary.unread_signals if found.runtime else 0
             has_excess = found.state is State.SUCCEEDED and read_by_fence.get(found.fence, 0) + unread > sent
             if most[task] + unread < acknowledged or has_excess:
                 raise self.violation(
@@ -285,7 +285,7 @@ class ScriptsFollowed(TaskEventChecker):
         """A script fails with the error of a child, at its total timeout, or after two timeouts without progress."""
         assert task.error is not None
         if task.error.type == "SignalsNotRead":  # The run only keeps the signals that the one before has dropped.
-            return not task.attempt and task.runtime is not None and task.runtime.dropped_signals > 0
+            return not task.attempt and task.runtime is not None and task.runtime.summary.dropped_signals > 0
         if task.error.type in (ERROR.type, TOTAL_TIMEOUT):
             return True
         if task.error.type != TIMEOUT_ERROR_TYPE:

@@ -39,7 +39,7 @@ from quorate.node.http.serialization import (
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.failures import failed_calls_of
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, describe_hold
-from quorate.scheduling.model.options import RecoveryPlan, TaskRuntime
+from quorate.scheduling.model.runtime import RecoveryPlan, TaskRuntime
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, State, Task, TaskError, TimelineEvent, decode_timeline
 from quorate.scheduling.model.task_fields import redact
 from quorate.scheduling.model.types import trace_id_of
@@ -118,10 +118,10 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         _add_failure_handler(info, task)
     if task.runtime is not None and task.runtime.plans:
         info.recovery = render_recovery(task)
-    if task.runtime is not None and task.runtime.expires_at_ms:
-        info.expires = format_optional_time(task.runtime.expires_at_ms)
-    if task.runtime is not None and task.runtime.version:
-        info.version = task.runtime.version
+    if task.runtime is not None and task.runtime.limits.expires_at_ms:
+        info.expires = format_optional_time(task.runtime.limits.expires_at_ms)
+    if task.runtime is not None and task.runtime.variants.version:
+        info.version = task.runtime.variants.version
     if task.trace:
         info.trace_id = trace_id_of(task.trace)
     if task.lineage is not None:
@@ -141,14 +141,14 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
     if record is None:
         return WorkflowInfo(
             None,
-            runtime.journal_length,
-            runtime.unread_signals,
-            runtime.progress and WorkflowProgressInfo(*runtime.progress),
+            runtime.summary.journal_length,
+            runtime.summary.unread_signals,
+            runtime.summary.progress and WorkflowProgressInfo(*runtime.summary.progress),
             False,
-            runtime.rollouts,
+            runtime.variants.rollouts,
             published=render_published(task),
-            next_run=runtime.next_run or None,
-            dropped_signals=runtime.dropped_signals,
+            next_run=runtime.summary.next_run or None,
+            dropped_signals=runtime.summary.dropped_signals,
         )
     return WorkflowInfo(
         None if task.state is State.READY else record.waiting_for,
@@ -156,11 +156,11 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
         record.unread_signals,
         record.progress and WorkflowProgressInfo(*record.progress),
         record.cancellation is not None and not has_ended(task),
-        runtime.rollouts,
+        runtime.variants.rollouts,
         published=render_published(task),
         awaited_signals=record.awaited_signals,
-        next_run=runtime.next_run or None,
-        dropped_signals=runtime.dropped_signals,
+        next_run=runtime.summary.next_run or None,
+        dropped_signals=runtime.summary.dropped_signals,
         is_waiting=machine.workflows.is_waiting(task),
     )
 
@@ -179,9 +179,11 @@ def _add_failure_handler(info: TaskInfo, task: Task) -> None:
     info.on_failure = HandlerCallInfo(call.handler, render_value(call.args))
     info.phase, info.failure_result, info.failure_error = "main", None, None
     if (runtime := task.runtime) is not None:
-        info.phase = "failure" if runtime.failing else "main"
-        info.failure_result = None if runtime.handled is None else render_value(runtime.handled)
-        info.failure_error = render_error(runtime.handling_error)
+        info.phase = "failure" if runtime.failure_handler.is_active else "main"
+        info.failure_result = (
+            None if runtime.failure_handler.result is None else render_value(runtime.failure_handler.result)
+        )
+        info.failure_error = render_error(runtime.failure_handler.error)
 
 
 def read_timeline(task: Task) -> list[TimelineEvent]:

@@ -31,12 +31,12 @@ def was_retried(task: Task) -> bool:
 
 def retry_point_of(task: Task) -> RetryPoint:
     """Return what the retry of an ended task would do. Unless it is a workflow, it has no calls to consider."""
-    return (task.runtime and task.runtime.retry_point) or RetryPoint()
+    return (task.runtime and task.runtime.retry_outlook.point) or RetryPoint()
 
 
 def failed_calls_of(task: Task) -> tuple[FailedCall, ...]:
     """Return the calls that made a workflow fail, beginning with the original cause."""
-    return task.runtime.failed_calls if task.state is State.FAILED and task.runtime is not None else ()
+    return task.runtime.summary.failed_calls if task.state is State.FAILED and task.runtime is not None else ()
 
 
 def describe_as_call(task: Task) -> FailedCall:

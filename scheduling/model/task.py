@@ -20,8 +20,9 @@ from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.effects import Effect, SavedCheckpoint
 from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.journal import FinalWrite, JournalPage, Text, WorkflowOutcome
-from quorate.scheduling.model.options import HandlerCall, OnPartition, OwnOptions, TaskOptions, TaskRuntime, Throttle
+from quorate.scheduling.model.options import HandlerCall, OnPartition, OwnOptions, TaskOptions, Throttle
 from quorate.scheduling.model.published import Moment
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.types import (
     ERROR_PATTERN,
     MAX_DURATION_S,
@@ -300,7 +301,7 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
     @property
     def producer(self) -> tuple[str, str]:
         """The name and version of the handler that returns the task's result."""
-        return self.handler, "" if self.runtime is None else self.runtime.version
+        return self.handler, "" if self.runtime is None else self.runtime.variants.version
 
     @property
     def schedule(self) -> str:
@@ -314,15 +315,15 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
 
     @property
     def can_expire(self) -> bool:
-        return self.runtime is not None and self.runtime.expires_at_ms > 0
+        return self.runtime is not None and self.runtime.limits.expires_at_ms > 0
 
     @property
     def is_woken_by_timer(self) -> bool:
-        return self.runtime is not None and self.runtime.is_woken_by_timer
+        return self.runtime is not None and self.runtime.position.is_woken_by_timer
 
     @property
     def start_rank(self) -> int:
-        return 0 if self.runtime is None else self.runtime.start_rank
+        return 0 if self.runtime is None else self.runtime.position.start_rank
 
     @property
     def throttle(self) -> Throttle | None:
@@ -334,7 +335,7 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
     @property
     def current_handler(self) -> str:
         """The handler of the current or next attempt. After the task has failed, this is its failure handler."""
-        if self.runtime is None or not self.runtime.failing:
+        if self.runtime is None or not self.runtime.failure_handler.is_active:
             return self.handler
         call = self._active_failure_handler
         return self.handler if call is None else call.handler
@@ -346,7 +347,7 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
 
     @property
     def _active_failure_handler(self) -> HandlerCall | None:
-        if self.runtime is None or not self.runtime.failing or self.options is None:
+        if self.runtime is None or not self.runtime.failure_handler.is_active or self.options is None:
             return None
         return self.options.on_failure
 

@@ -2,6 +2,7 @@
 
 Invariants:
 - Every field of `Task` and `TaskRuntime` is listed here, and a test checks that the limits count it as declared.
+  A group of fields, such as `TimeLimits`, is declared as a whole, with the size of its largest field.
 - A field is hidden from a caller without the `read` permission, unless it is declared otherwise.
 """
 
@@ -11,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.scheduling.model.options import TaskRuntime
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Task
 
 
@@ -93,53 +94,34 @@ TASK_FIELDS: Final[FieldDeclarations] = {
     "archive": (Size.SMALL, Visibility.READER),
 }
 RUNTIME_FIELDS: Final[FieldDeclarations] = {
-    "failing": (Size.FIXED, Visibility.READER),
-    "handled": (Size.PAYLOAD, Visibility.READER),
-    "handling_error": (Size.PAYLOAD, Visibility.READER),
-    "inherited_priority": (Size.FIXED, Visibility.READER),
-    "tail_ms": (Size.FIXED, Visibility.READER),
-    "latest_ms": (Size.FIXED, Visibility.READER),
-    "boost_ms": (Size.FIXED, Visibility.READER),
-    "promoted": (Size.FIXED, Visibility.READER),
-    "total_due": (Size.FIXED, Visibility.READER),
-    "delay_until_age": (Size.FIXED, Visibility.READER),
-    "expires_at_ms": (Size.FIXED, Visibility.READER),
-    "expires_at_age": (Size.FIXED, Visibility.READER),
+    "delay": (Size.FIXED, Visibility.READER),
+    "limits": (Size.FIXED, Visibility.READER),
+    "inherited": (Size.FIXED, Visibility.READER),
+    "position": (Size.FIXED, Visibility.READER),
+    "variants": (Size.SMALL, Visibility.READER),
+    "failure_handler": (Size.PAYLOAD, Visibility.READER),
+    "summary": (Size.SMALL, Visibility.READER),
+    "retry_outlook": (Size.PAYLOAD, Visibility.READER),
     "throttle": (Size.SMALL, Visibility.READER),
     "held_throttle": (Size.SMALL, Visibility.READER),
     "snoozes": (Size.FIXED, Visibility.READER),
-    "escalated": (Size.FIXED, Visibility.READER),
     "plans": (Size.SMALL, Visibility.READER),
     "island_stamp": (Size.FIXED, Visibility.READER),
-    "version": (Size.SMALL, Visibility.READER),
-    "rollouts": (Size.SMALL, Visibility.READER),
     "group_size": (Size.FIXED, Visibility.READER),
-    "debounce_limit_age": (Size.FIXED, Visibility.READER),
     "has_journal": (Size.FIXED, Visibility.READER),
     "stalled_age": (Size.FIXED, Visibility.READER),
     "is_cancelling": (Size.FIXED, Visibility.READER),
-    "unread_signals": (Size.FIXED, Visibility.READER),
-    "dropped_signals": (Size.FIXED, Visibility.READER),
-    "next_run": (Size.SMALL, Visibility.READER),
     "failed_while_awaited": (Size.FIXED, Visibility.READER),
-    "is_woken_by_timer": (Size.FIXED, Visibility.READER),
     "inherits_priority": (Size.FIXED, Visibility.READER),
-    "start_rank": (Size.FIXED, Visibility.READER),
     "workflow_role": (Size.FIXED, Visibility.READER),
     "published": (Size.LIVE, Visibility.READER),
-    "retry_point": (Size.SMALL, Visibility.READER),
-    "obstacle": (Size.FIXED, Visibility.READER),
-    "repeated_workflows": (Size.PAYLOAD, Visibility.READER),
     "is_ignored": (Size.FIXED, Visibility.READER),
     "own_options": (Size.SMALL, Visibility.READER),
     "key_turn": (Size.FIXED, Visibility.READER),
     "successor_seq": (Size.FIXED, Visibility.READER),
-    "failed_calls": (Size.SMALL, Visibility.READER),
     "skipped_for": (Size.SMALL, Visibility.READER),
     "was_retried": (Size.FIXED, Visibility.READER),
     "is_needed_for_retry": (Size.FIXED, Visibility.READER),
-    "journal_length": (Size.FIXED, Visibility.READER),
-    "progress": (Size.SMALL, Visibility.READER),
 }
 _PLACEHOLDERS: Final[dict[str, Any]] = {"args": b"null", "key": "", "digest": b"", "labels": None, "trace": ""}
 """The values of the hidden fields that have no default."""

@@ -9,14 +9,8 @@ from msgspec import inspect
 
 from quorate.consensus.fsm import payload_bytes
 from quorate.consensus.fsm.store.store import Store
-from quorate.scheduling.model.options import (
-    Compensation,
-    Constraint,
-    HandlerCall,
-    PartitionOptions,
-    TaskOptions,
-    TaskRuntime,
-)
+from quorate.scheduling.model.options import Compensation, Constraint, HandlerCall, PartitionOptions, TaskOptions
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Retry, Task, live_bytes_of
 from quorate.scheduling.model.task_fields import RUNTIME_FIELDS, TASK_FIELDS, Size, Visibility, redact
 from tests.node.history.rows import row

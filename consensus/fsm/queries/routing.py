@@ -196,7 +196,7 @@ def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
     if task.runtime is None:
         return task.id, False, 0
     # A workflow's version and arguments change when it starts and restarts.
-    return task.id, task.runtime.failing, task.event_count if task.runtime.has_journal else 0
+    return task.id, task.runtime.failure_handler.is_active, task.event_count if task.runtime.has_journal else 0
 
 
 def _accepts(declaration: Declaration | None, version: str, args: bytes) -> bool:

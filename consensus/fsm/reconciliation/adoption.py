@@ -88,7 +88,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     store.timers.stop_expiry(task)
     if failures.is_in_failure_handler(task):
         store.throttle_index.adjust(task, -1)
-        failures.reset_for_retry(task)
+        runtime_of(task).clear_failure()
         store.throttle_index.adjust(task, 1)
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.

@@ -37,7 +37,9 @@ def seq_in(number: int) -> int:
 def order_key(task: Task) -> int:
     """Return a task's sort key in its queue: its priority, and then the time at which it became ready."""
     runtime = task.runtime
-    is_moved = runtime is not None and (runtime.boost_ms or runtime.promoted or runtime.inherited_priority)
+    is_moved = runtime is not None and (
+        runtime.position.boost_ms or runtime.position.is_promoted or runtime.inherited.priority
+    )
     if task.options is None and not task.priority and not is_moved:  # Inlined fast path.
         return task.ready_elapsed << SEQ_BITS | task.seq
     return with_seq(task.ready_elapsed - priority_offset_of(task), task.seq) - sort_priority(task) * PRIORITY_UNIT
@@ -46,7 +48,7 @@ def order_key(task: Task) -> int:
 def is_workflow_work(task: Task) -> bool:
     """Return whether a task is a workflow or the child of one, and no priority plugin decides its position."""
     runtime = task.runtime
-    if runtime is None or not (runtime.start_rank or runtime.workflow_role):
+    if runtime is None or not (runtime.position.start_rank or runtime.workflow_role):
         return False
     return task.options is None or task.options.priority_offset_ms is None
 
@@ -69,13 +71,13 @@ def rank_offset_of(task: Task) -> int:
 
 def effective_priority(task: Task) -> int:
     """Return the higher of the task's own priority and the priority inherited from its dependents."""
-    inherited = task.runtime.inherited_priority if task.runtime is not None else None
+    inherited = task.runtime.inherited.priority if task.runtime is not None else None
     return task.priority if inherited is None else max(task.priority, inherited)
 
 
 def sort_priority(task: Task) -> int:
     """Return the priority by which a task is sorted. The offset from a priority plugin replaces the task's priority."""
-    if task.runtime is not None and task.runtime.promoted:
+    if task.runtime is not None and task.runtime.position.is_promoted:
         return PROMOTED
     if task.options is not None and task.options.priority_offset_ms is not None:
         return 0
@@ -91,7 +93,7 @@ def priority_offset_of(task: Task) -> int:
     options, runtime = task.options, task.runtime
     if options is not None and options.priority_offset_ms is not None:
         return options.priority_offset_ms
-    return 0 if runtime is None else runtime.boost_ms
+    return 0 if runtime is None else runtime.position.boost_ms
 
 
 def priority_in(key: int) -> int:

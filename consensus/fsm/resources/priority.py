@@ -1,7 +1,7 @@
 """Priority boosts from dependents, deadlines and failed attempts, and the promotion of overtaken tasks.
 
 Invariants:
-- `TaskRuntime.boost_ms` is computed when a task becomes ready and when its dependents change. It is stored because it
+- `QueuePosition.boost_ms` is computed when a task becomes ready and when its dependents change. It is stored because it
   depends on the time of that computation and so cannot be recomputed from a snapshot.
 - A task passes its priority, deadline and expected run time on to its dependencies. One submission updates at most
   `MAX_VISITS` existing tasks, and small changes are not propagated.
@@ -13,12 +13,14 @@ from collections import Counter
 from heapq import heappop, heappush
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.resources import RunTime
 from quorate.consensus.fsm.records.sort_keys import effective_priority, oldest_below, sort_priority
-from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import RUNNING, Store
 from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME, InheritedUrgency
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.policy.priority import (
     MAX_CHAIN_BOOST_MS,
@@ -77,7 +79,13 @@ def update_boost(store: Store, task: Task) -> None:
     The caller must have marked the task as changed with `touch` and removed it from the ready queue.
     """
     runtime = task.runtime or EMPTY_RUNTIME
-    if not (task.deadline_ms or task.failures or runtime.latest_ms or runtime.tail_ms or runtime.boost_ms):
+    if not (
+        task.deadline_ms
+        or task.failures
+        or runtime.inherited.latest_ms
+        or runtime.inherited.tail_ms
+        or runtime.position.boost_ms
+    ):
         return
     inputs = PriorityInputs(
         task.current_handler,
@@ -86,16 +94,16 @@ def update_boost(store: Store, task: Task) -> None:
         effective_priority(task),
         store.scheduling_ms,
         task.deadline_ms,
-        runtime.latest_ms,
+        runtime.inherited.latest_ms,
         expected_ms(store, task.current_handler),
-        runtime.tail_ms,
+        runtime.inherited.tail_ms,
         task.failures,
     )
     # A deadline or a dependent task must not let a workflow overtake an earlier one with the same throttle.
     keeps_order = task.throttle is not None and store.is_workflow(task.handler)
     boost = 0 if keeps_order else boost_ms(inputs)
-    if boost != runtime.boost_ms:
-        runtime_of(task).boost_ms = boost
+    if boost != runtime.position.boost_ms:
+        runtime_of(task).position = replace(runtime.position, boost_ms=boost)
 
 
 def find_overtaken(store: Store, task: Task) -> Task | None:
@@ -103,7 +111,7 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
 
     These are the tasks of lower priorities and, if the task has a `start_rank`, the workflows and calls of its own.
     """
-    if task.runtime is not None and task.runtime.promoted:
+    if task.runtime is not None and task.runtime.position.is_promoted:
         return None
     priority, ready_before = sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS
     queues = store.throttle_index.queued_with(task)
@@ -177,27 +185,33 @@ def _dependents_first(waiting: list[Task]) -> list[Task]:
 def urgency_of(store: Store, task: Task) -> Urgency:
     run_ms = expected_ms(store, task.current_handler)
     runtime = task.runtime or EMPTY_RUNTIME
-    tail_ms = min(MAX_CHAIN_BOOST_MS, run_ms + runtime.tail_ms)
-    return Urgency(effective_priority(task), tail_ms, latest_start_ms(task.deadline_ms, runtime.latest_ms, run_ms))
+    tail_ms = min(MAX_CHAIN_BOOST_MS, run_ms + runtime.inherited.tail_ms)
+    return Urgency(
+        effective_priority(task), tail_ms, latest_start_ms(task.deadline_ms, runtime.inherited.latest_ms, run_ms)
+    )
 
 
 def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
     """Let `task` inherit the priority and deadline of a dependent task, and return whether anything changed."""
-    old = task.runtime or EMPTY_RUNTIME
-    higher = urgency.priority > effective_priority(task)
-    longer = urgency.tail_ms >= old.tail_ms + max(STEP_MS, old.tail_ms >> 2)
+    old = (task.runtime or EMPTY_RUNTIME).inherited
     latest_ms = max(1, urgency.latest_ms - expected_ms(store, task.current_handler)) if urgency.latest_ms else 0
-    nearer = bool(latest_ms) and (not old.latest_ms or latest_ms <= old.latest_ms - STEP_MS)
-    if higher or longer or nearer:
-        priority = urgency.priority if higher else old.inherited_priority
-        set_inherited(
-            store, task, priority, urgency.tail_ms if longer else old.tail_ms, latest_ms if nearer else old.latest_ms
-        )
-    return higher or longer or nearer
+    is_higher = urgency.priority > effective_priority(task)
+    # Small changes are ignored, because each one would be passed on through the whole graph.
+    is_longer = urgency.tail_ms >= old.tail_ms + max(STEP_MS, old.tail_ms // 4)
+    is_nearer = bool(latest_ms) and (not old.latest_ms or latest_ms <= old.latest_ms - STEP_MS)
+    if not (is_higher or is_longer or is_nearer):
+        return False
+    new = InheritedUrgency(
+        priority=urgency.priority if is_higher else old.priority,
+        tail_ms=urgency.tail_ms if is_longer else old.tail_ms,
+        latest_ms=latest_ms if is_nearer else old.latest_ms,
+    )
+    set_inherited(store, task, new)
+    return True
 
 
-def set_inherited(store: Store, task: Task, priority: int | None, tail_ms: int, latest_ms: int) -> None:
+def set_inherited(store: Store, task: Task, inherited: InheritedUrgency) -> None:
+    """Store what a task inherits from its dependents, and move the task accordingly if it is ready."""
     with store.reorder(task):
-        runtime = runtime_of(task)
-        runtime.inherited_priority, runtime.tail_ms, runtime.latest_ms = priority, tail_ms, latest_ms
+        runtime_of(task).inherited = inherited
         update_boost(store, task)

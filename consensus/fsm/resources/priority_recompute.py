@@ -16,8 +16,8 @@ from quorate.consensus.fsm.resources.priority import (
     set_inherited,
     urgency_of,
 )
-from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME
 from quorate.consensus.fsm.store.store import Store
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME, InheritedUrgency
 from quorate.scheduling.model.task import Task
 
 MAX_DEPENDENTS = 100
@@ -40,21 +40,19 @@ def recompute_priorities(store: Store) -> None:
 
 
 def _recompute(store: Store, task: Task, waiting: Iterable[int]) -> bool:
-    """Recompute a task's inherited priority and deadline from its remaining dependents.
-
-    Return whether they changed.
-    """
+    """Recompute what a task inherits from its remaining dependents, given by `seq`. Return whether that changed."""
     urgencies = [urgency_of(store, store.by_seq[seq]) for seq in waiting]
-    runtime = task.runtime or EMPTY_RUNTIME
     run_ms = expected_ms(store, task.current_handler)
     highest = max((urgency.priority for urgency in urgencies), default=task.priority)
-    inherited = highest if highest > task.priority else None
+    priority = highest if highest > task.priority else None
     tail_ms = max((urgency.tail_ms for urgency in urgencies), default=0)
     latest_ms = min((max(1, urgency.latest_ms - run_ms) for urgency in urgencies if urgency.latest_ms), default=0)
-    shorter = runtime.tail_ms - tail_ms >= STEP_MS
-    later = bool(runtime.latest_ms) and (not latest_ms or latest_ms - runtime.latest_ms >= STEP_MS)
-    if inherited == runtime.inherited_priority and not shorter and not later:
+
+    old = (task.runtime or EMPTY_RUNTIME).inherited
+    is_shorter = old.tail_ms - tail_ms >= STEP_MS
+    is_later = bool(old.latest_ms) and (not latest_ms or latest_ms - old.latest_ms >= STEP_MS)
+    if priority == old.priority and not is_shorter and not is_later:
         return False
-    tail_ms, latest_ms = tail_ms if shorter else runtime.tail_ms, latest_ms if later else runtime.latest_ms
-    set_inherited(store, task, inherited, tail_ms, latest_ms)
+    new = InheritedUrgency(priority, tail_ms if is_shorter else old.tail_ms, latest_ms if is_later else old.latest_ms)
+    set_inherited(store, task, new)
     return True

@@ -23,7 +23,8 @@ from quorate.consensus.protocol.events import RolloutEvent
 from quorate.scheduling.messages import Detail, Message, coded, truncate
 from quorate.scheduling.model.breaker import record_outcomes, should_trip, window_totals
 from quorate.scheduling.model.rollout import RolloutState, in_scope, select_variant
-from quorate.scheduling.model.task import Task, TaskRuntime
+from quorate.scheduling.model.runtime import NO_VARIANTS, Variants
+from quorate.scheduling.model.task import Task
 
 TEXT_CHARS = 500
 EXCLUSIVE_KINDS = ("strategy", "policy")
@@ -86,10 +87,11 @@ def _existing(store: Store, name: str) -> RolloutRecord:
 def assign_variants(store: Store, task: Task) -> None:
     """Record which handler version a starting attempt uses, and which rollouts give it their new variant."""
     if task.runtime is not None and (pinned := pinned_version(store, task)):
-        task.runtime.version = pinned  # A workflow also keeps its feature flags, or its replay would diverge.
+        # A workflow also keeps its feature flags, or its replay would diverge.
+        task.runtime.variants = task.runtime.variants.with_version(pinned)
         return
     if task.runtime is not None and not store.rollouts.records:
-        task.runtime.version, task.runtime.rollouts = "", ()
+        task.runtime.variants = NO_VARIANTS
         return
     version = version_for(store, task, task.peer)
     names = [
@@ -98,17 +100,17 @@ def assign_variants(store: Store, task: Task) -> None:
         if _covers(rollout, task) and select_variant(rollout, task, task.peer) == rollout.new
     ]
     if task.runtime is not None or version or names:
-        runtime = runtime_of(task)
-        runtime.version, runtime.rollouts = version, tuple(sorted(names))
+        runtime_of(task).variants = Variants(version, tuple(sorted(names)))
 
 
 def override_version(store: Store, task: Task, version: str) -> None:
     """Give an attempt that has just started the other version of its handler's rollout."""
-    task.runtime = task.runtime or TaskRuntime()
+    runtime = runtime_of(task)
     rollout = store.rollouts.records[task.current_handler]
-    others = {name for name in task.runtime.rollouts if name != rollout.name}
-    names = others | {rollout.name} if version == rollout.new else others
-    task.runtime.version, task.runtime.rollouts = version, tuple(sorted(names))
+    names = set(runtime.variants.rollouts) - {rollout.name}
+    if version == rollout.new:
+        names.add(rollout.name)
+    runtime.variants = Variants(version, tuple(sorted(names)))
 
 
 def _covers(rollout: RolloutRecord, task: Task) -> bool:
@@ -126,7 +128,7 @@ def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "fail
 
     Call this before `task.peer` is cleared.
     """
-    uses_new = task.runtime.rollouts if task.runtime is not None else ()
+    uses_new = task.runtime.variants.rollouts if task.runtime is not None else ()
     for name, rollout in sorted(store.rollouts.records.items()):
         if rollout.state == "in_progress" and _covers(rollout, task) and in_scope(rollout, task, task.peer):
             pinned = pinned_version(store, task) if rollout.kind == "handler" else ""

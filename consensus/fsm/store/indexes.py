@@ -15,13 +15,10 @@ from typing import Final
 
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, SortedInts, with_seq
 from quorate.consensus.fsm.records.sorted_index import Counts, IdIndex, SortedIndex
-from quorate.scheduling.model.task import State, Task, TaskId, TaskRuntime
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME, TaskRuntime
+from quorate.scheduling.model.task import State, Task, TaskId
 
 RUNNING = State.RUNNING
-
-
-EMPTY_RUNTIME = TaskRuntime()
-"""Stands in for the runtime state of a task that has none. It must not be changed."""
 
 
 def runtime_of(task: Task) -> TaskRuntime:
@@ -74,15 +71,17 @@ class TaskTimers:
         if task.options is None:
             return
         runtime = task.runtime or EMPTY_RUNTIME
-        is_enforced = task.options.at_deadline != "nothing" and not (runtime.escalated or runtime.is_cancelling)
+        is_enforced = task.options.at_deadline != "nothing" and not (
+            runtime.limits.is_escalated or runtime.is_cancelling
+        )
         if task.deadline_ms and is_enforced:
             self.deadlines.adjust(with_seq(task.deadline_ms, task.seq), change)
-        if runtime.total_due:
-            self.totals.adjust(with_seq(runtime.total_due, task.seq), change)
-            self.expect(runtime.total_due)
-        if runtime.expires_at_ms:
-            timers = self.relative_expiries if runtime.expires_at_age else self.expiries
-            timers.adjust(with_seq(runtime.expires_at_age or runtime.expires_at_ms, task.seq), change)
+        if runtime.limits.total_due:
+            self.totals.adjust(with_seq(runtime.limits.total_due, task.seq), change)
+            self.expect(runtime.limits.total_due)
+        if runtime.limits.expires_at_ms:
+            timers = self.relative_expiries if runtime.limits.expires_at_age else self.expiries
+            timers.adjust(with_seq(runtime.limits.expires_at_age or runtime.limits.expires_at_ms, task.seq), change)
 
     @contextmanager
     def edit_limits(self, task: Task) -> Iterator[TaskRuntime]:
@@ -93,9 +92,9 @@ class TaskTimers:
 
     def stop_expiry(self, task: Task) -> None:
         """Keep an unfinished task from expiring. The caller must have marked the task as changed."""
-        if task.runtime is not None and task.runtime.expires_at_ms:
+        if task.runtime is not None and task.runtime.limits.expires_at_ms:
             with self.edit_limits(task) as runtime:
-                runtime.expires_at_ms = runtime.expires_at_age = 0
+                runtime.limits = runtime.limits.without_expiry()
 
 
 Key = tuple[str, str]

@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
 from quorate.consensus.fsm.store.indexes import runtime_of
@@ -27,8 +28,8 @@ from quorate.scheduling.model.journal import (
     Signalled,
     find_failure,
 )
-from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.retries import RetryPoint, select_names
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import State, Task, TaskId
 
 CHUNK_BYTES = 2_048
@@ -187,13 +188,14 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     uncache(store, record)
     runtime = runtime_of(task)
     if record.raised_type is None and record.cancellation is not None:
-        runtime.obstacle = "interrupted"
+        runtime.note_obstacle("interrupted")
     if not has_succeeded:
         _prepare_retry(store, record, runtime)
     if record.children or record.earlier_children:
         _leave_children(store, task, record, has_succeeded=has_succeeded)
-    runtime.unread_signals = record.unread_signals
-    runtime.journal_length, runtime.progress = record.length, record.progress
+    runtime.summary = replace(
+        runtime.summary, journal_length=record.length, progress=record.progress, unread_signals=record.unread_signals
+    )
     with store.workflows.edit(record):
         record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
         record.backlog, record.earlier_children = 0, []
@@ -211,8 +213,8 @@ def _prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) -
         raised = Raised(point=RetryPoint(completed=select_names([call.name for call in calls if call.can_take_effect])))
     repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
     children = list_submitted_children(entries).items()
-    runtime.retry_point = raised.point
-    runtime.repeated_workflows = {call: name for call, name in children if call in repeated and store.is_workflow(name)}
+    workflows = {call: name for call, name in children if call in repeated and store.is_workflow(name)}
+    runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
 
 
 def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str]:

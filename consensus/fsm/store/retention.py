@@ -80,7 +80,7 @@ def _round_to_pages(size: int) -> int:
 def footprint_of(row: HistoryRow) -> Footprint:
     """Return the footprint of one row."""
     if isinstance(row, Task):
-        dropped = row.runtime.dropped_signals if row.runtime is not None and row.state is FAILED else 0
+        dropped = row.runtime.summary.dropped_signals if row.runtime is not None and row.state is FAILED else 0
         return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, row.history_bytes, 1, 0, dropped)
     size = _round_to_pages(RECORD_BYTES + 3 * (len(row.namespace) + len(row.name)) + len(row.data))
     return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, size, named_records=int(bool(row.name)))

@@ -96,7 +96,7 @@ def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId 
     queued = (seq for _, seq in store.key_queues.get(key, ()))
     for seq in chain(store.unique_keys.get(key, ()), queued):
         holder = store.by_seq[seq]
-        if holder.id != ending and not (holder.runtime is not None and holder.runtime.failing):
+        if holder.id != ending and not (holder.runtime is not None and holder.runtime.failure_handler.is_active):
             return holder.id
     return None
 
@@ -146,9 +146,11 @@ def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list
 def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
     """Settle the updates of a workflow that is ending, and pass its unread signals with start to the next run."""
     store.workflows.touch(task.id)
+    runtime = runtime_of(task)
     if state is not State.FAILED and not record.unread_signals and not store.update_index.pending.get(task.id):
         # This is the usual end, whose caller should not wait until a long journal has been decoded.
-        record.inherited_fate, runtime_of(task).dropped_signals = "pass_on", 0
+        record.inherited_fate = "pass_on"
+        runtime.summary = replace(runtime.summary, dropped_signals=0)
         return None
     found = read_signals(store, record)
     _note_progress(record, found)
@@ -169,10 +171,10 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     if must_fail:
         passed = dropped | passed
     else:
-        runtime_of(task).dropped_signals = len(dropped)
+        runtime.summary = replace(runtime.summary, dropped_signals=len(dropped))
 
     if not _list_noticed(found).isdisjoint(map(str, [*passed, *refused])):
-        runtime_of(task).obstacle = "signal_withdrawn"
+        runtime.note_obstacle("signal_withdrawn")
 
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", str(state))
@@ -186,7 +188,7 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
             next_run = _create_next_run(store, task, record, dropped_until if must_fail else None)
         else:
             next_run = journals.open_journal(store, store.tasks.records[receiver])
-        runtime_of(task).next_run = next_run.task
+        runtime.summary = replace(runtime.summary, next_run=next_run.task)
         handover = _pass_backlog(store, record, next_run)
         _withdraw(store, record, found, SignalsWithdrawn(tuple(passed), next_run.task))
     _withdraw(store, record, found, SignalsWithdrawn(tuple(refused)))

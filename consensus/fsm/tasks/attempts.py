@@ -3,6 +3,8 @@
 Invariant: only the holder of the current fencing token can finish an attempt, so at most one outcome is committed.
 """
 
+from msgspec.structs import replace
+
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.store import journals
@@ -118,7 +120,7 @@ def _release(store: Store, task: Task, command: MakeReady) -> None:
     if command.not_before_ms is not None:
         task.not_before_ms = command.not_before_ms
         if task.runtime is not None:
-            task.runtime.delay_until_age = 0
+            task.runtime.delay = replace(task.runtime.delay, until_age=0)
     workflows.release(store, task, Released(command.skip, command.accept))
     transitions.enqueue(store, task, "made_ready")
     store.throttle_index.suspect(task.id)

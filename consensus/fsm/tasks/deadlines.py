@@ -31,21 +31,20 @@ def start_expiry(store: Store, task: Task, waited_ms: int) -> None:
     if options is None or not (options.expires_in_ms or options.expires_at_ms):
         return
     runtime = runtime_of(task)
-    runtime.expires_at_ms = options.expires_at_ms
-    if options.expires_in_ms:
-        left_ms = options.expires_in_ms - waited_ms
-        runtime.expires_at_ms = max(1, min(store.scheduling_ms + left_ms, MAX_MS))
-        runtime.expires_at_age = max(1, store.age + left_ms)
+    if not options.expires_in_ms:
+        runtime.limits = replace(runtime.limits, expires_at_ms=options.expires_at_ms)
+        return
+    # The time left is negative after a long wait in an outbox. The times must stay above 0, which means "never".
+    left_ms = options.expires_in_ms - waited_ms
+    at_ms = max(1, min(store.scheduling_ms + left_ms, MAX_MS))
+    runtime.limits = replace(runtime.limits, expires_at_ms=at_ms, expires_at_age=max(1, store.age + left_ms))
 
 
 def has_expired(store: Store, task: Task) -> bool:
     """Return whether it is too late to start a task, even if housekeeping has not cancelled it yet."""
-    runtime = task.runtime
-    if runtime is None or not runtime.expires_at_ms:
+    if task.runtime is None or not task.runtime.limits.expires_at_ms:
         return False
-    if runtime.expires_at_age:
-        return runtime.expires_at_age <= store.age
-    return runtime.expires_at_ms <= store.scheduling_ms
+    return task.runtime.limits.has_expired(store.age, store.scheduling_ms)
 
 
 def expire(store: Store, task: Task) -> None:
@@ -69,7 +68,8 @@ def remove_past_limits(store: Store, call: NewTask) -> NewTask:
 def start_total_timeout(store: Store, task: Task) -> None:
     """Start the timeout that covers all attempts of a task and the delays between them."""
     if task.options is not None and task.options.total_timeout_ms:
-        runtime_of(task).total_due = store.now.elapsed + task.options.total_timeout_ms
+        runtime = runtime_of(task)
+        runtime.limits = replace(runtime.limits, total_due=store.now.elapsed + task.options.total_timeout_ms)
 
 
 def restart_total_timeout(store: Store, task: Task) -> None:
@@ -77,7 +77,12 @@ def restart_total_timeout(store: Store, task: Task) -> None:
 
     This is called when an operator makes the task ready.
     """
-    if task.runtime is None or task.runtime.total_due or task.runtime.is_cancelling or is_in_failure_handler(task):
+    if (
+        task.runtime is None
+        or task.runtime.limits.total_due
+        or task.runtime.is_cancelling
+        or is_in_failure_handler(task)
+    ):
         return
     with store.timers.edit_limits(task):
         start_total_timeout(store, task)
@@ -99,6 +104,8 @@ def enforce_deadline(store: Store, task: Task) -> None:
         workflows.cancel(store, task, DEADLINE)
         return
     with store.reorder(task), store.timers.edit_limits(task) as runtime:
-        task.priority, runtime.escalated, runtime.inherits_priority = MAX_PRIORITY, True, False
+        task.priority = MAX_PRIORITY
+        runtime.inherits_priority = False
+        runtime.limits = replace(runtime.limits, is_escalated=True)
     transitions.record_event(store, task, "escalated")
     pass_priority_to_children(store, task)

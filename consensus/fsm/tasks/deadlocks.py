@@ -17,13 +17,14 @@ from collections import defaultdict
 from collections.abc import Collection
 
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
 from quorate.consensus.fsm.store.throttles import WaitNode, held_key_of, queue_key_of
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import decode_subset
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME, FailureHandlerRun
 from quorate.scheduling.model.task import Task, TaskError
 
 ERROR_TYPE = "ThrottleDeadlockError"
@@ -101,7 +102,9 @@ def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
 def _has_time_limit(task: Task) -> bool:
     runtime = task.runtime or EMPTY_RUNTIME
     ends_at_deadline = task.deadline_ms and task.options is not None and task.options.at_deadline == "cancel"
-    return bool(runtime.total_due or runtime.expires_at_ms or (ends_at_deadline and not runtime.is_cancelling))
+    return bool(
+        runtime.limits.total_due or runtime.limits.expires_at_ms or (ends_at_deadline and not runtime.is_cancelling)
+    )
 
 
 def _is_child(store: Store, task: Task) -> bool:
@@ -151,6 +154,6 @@ def _fail(store: Store, victim: Task) -> None:
     error = TaskError.detected(ERROR_TYPE, message)
     if is_in_failure_handler(victim):
         store.tasks.touch(victim.id)
-        runtime_of(victim).handling_error = error
+        runtime_of(victim).failure_handler = FailureHandlerRun(is_active=True, error=error)
         error = victim.error or error
     transitions.fail(store, victim, error, "")  # A failure handler would wait for the same throttle.

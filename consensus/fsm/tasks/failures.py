@@ -21,6 +21,7 @@ from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, Snooze
 from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
+from quorate.scheduling.model.runtime import FailureHandlerRun
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.policy.recovery import BUILT_IN, TIMEOUT_ERROR_TYPE, FailureType, RecoveryAction
 from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_retry_ms
@@ -35,10 +36,10 @@ def succeed(store: Store, task: Task, result: bytes) -> None:
     if task.runtime is not None:
         store.tasks.touch(task.id)
         close_plan(task, "succeeded")
-    if task.runtime is None or not task.runtime.failing:
+    if task.runtime is None or not task.runtime.failure_handler.is_active:
         transitions.succeed(store, task, result)
     else:
-        task.runtime.handled, task.runtime.handling_error = result, None
+        task.runtime.failure_handler = FailureHandlerRun(is_active=True, result=result)
         _end_failed(store, task)
 
 
@@ -109,7 +110,7 @@ def fail_task(
         return
     if planned.action == "hold" and failure == "deadline":
         with store.timers.edit_limits(task) as runtime:
-            runtime.total_due = 0  # The timeout must not fire again while the task is held.
+            runtime.limits = runtime.limits.without_total_timeout()  # It must not fire again while the task is held.
     task.error = error
     _give_up(store, task, error, planned, reason)
 
@@ -162,19 +163,7 @@ def hand_back(store: Store, task: Task, op: Requeue) -> None:
 
 def is_in_failure_handler(task: Task) -> bool:
     """Return whether the task's attempts now run its failure handler."""
-    return task.runtime is not None and task.runtime.failing
-
-
-def reset_for_retry(task: Task) -> None:
-    """Clear a task's failure state and expiry for a manual retry, but keep its past recovery decisions."""
-    runtime = task.runtime
-    if runtime is not None:
-        runtime.failing, runtime.snoozes, runtime.dropped_signals, runtime.next_run = False, 0, 0, ""
-        runtime.handled = runtime.handling_error = runtime.throttle = runtime.stalled_age = None
-        runtime.is_cancelling, runtime.unread_signals = False, 0
-        runtime.journal_length, runtime.progress = 0, None
-        runtime.island_stamp = runtime.expires_at_ms = runtime.expires_at_age = 0
-        runtime.failed_calls, runtime.key_turn = (), 0
+    return task.runtime is not None and task.runtime.failure_handler.is_active
 
 
 def _has_failure_handler(task: Task) -> bool:
@@ -187,7 +176,7 @@ def _final_action(task: Task) -> RecoveryAction:
 
 def _apply_decision(store: Store, task: Task, error: TaskError, planned: PlannedRecovery) -> None:
     if is_in_failure_handler(task):
-        runtime_of(task).handling_error = error  # It does not replace the task's original error.
+        runtime_of(task).failure_handler = FailureHandlerRun(is_active=True, error=error)
     else:
         task.error = error
     if planned.action == "retry":
@@ -212,14 +201,14 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     """Queue a failed task to run its failure handler, ignoring the task's dependencies, total timeout and expiry."""
     transitions.stop(store, task)
     with store.timers.edit_limits(task) as runtime:
-        runtime.failing = True
-        runtime.total_due = runtime.expires_at_ms = runtime.expires_at_age = 0
+        runtime.failure_handler = FailureHandlerRun(is_active=True)
+        runtime.limits = runtime.limits.without_total_timeout().without_expiry()
     task.failures = task.pending_dependencies = 0
     transitions.hand_over_signals(store, task, State.FAILED)
     journals.close(store, task, has_succeeded=False)
     declared = store.declaration_of(task.current_handler)
     if runtime.has_journal and declared is not None and declared.compensates:
-        runtime.obstacle = "compensated"
+        runtime.note_obstacle("compensated")
     task.state, task.reason = State.READY, ""
     transitions.end_attempt(store, task, "failing", error.type)
 

@@ -141,7 +141,8 @@ def _link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child
     if call is None or call.kind != "task":
         return
     runtime = runtime_of(child)
-    runtime.start_rank, runtime.inherits_priority = runtime_of(workflow).start_rank, new.inherits_priority
+    runtime.position = replace(runtime.position, start_rank=workflow.start_rank)
+    runtime.inherits_priority = new.inherits_priority
     if new.inherits_priority:
         child.priority = effective_priority(workflow)
 
@@ -282,7 +283,8 @@ def _append_records(store: Store, task: Task, command: AppendJournal) -> Workflo
         if isinstance(event, Raised):
             record.raised_type = event.error_type
             store.tasks.touch(task.id)
-            runtime_of(task).failed_calls = event.failed_calls
+            runtime = runtime_of(task)
+            runtime.summary = replace(runtime.summary, failed_calls=event.failed_calls)
         elif isinstance(event, Called):
             record.raised_type = None
     record.next_number = min(command.number + 1, 1 << 48)

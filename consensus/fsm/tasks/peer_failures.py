@@ -23,7 +23,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.consensus.protocol.events import PeerFailureEvent
-from quorate.scheduling.model.options import RecoveryPlan
+from quorate.scheduling.model.runtime import RecoveryPlan
 from quorate.scheduling.model.task import State, Task
 
 MAX_RECORDS = 100

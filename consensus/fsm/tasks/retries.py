@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.store import archive
-from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import FAILED, Store
 from quorate.consensus.fsm.tasks import submit, workflows
@@ -18,6 +17,7 @@ from quorate.consensus.fsm.tasks.deadlines import deadline_for_retry
 from quorate.consensus.protocol.commands import Done, Rejection, RetryTask
 from quorate.scheduling.model.failures import has_failed_for_caller, retry_point_of, was_retried
 from quorate.scheduling.model.retries import RetryFrom, RetryPoint, find_needed_choice
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME
 from quorate.scheduling.model.task import NewTask, Task, unique_key_of
 
 
@@ -82,7 +82,9 @@ def _check_stopped(store: Store, task: Task, choice: RetryFrom | None) -> None:
         must_wait = abandoned is not None or task.id in store.stopping.records
     else:
         # A child workflow may still compensate or clean up, after which it would need a choice.
-        must_wait = abandoned is not None and not set(abandoned.children).isdisjoint(runtime.repeated_workflows or ())
+        must_wait = abandoned is not None and not set(abandoned.children).isdisjoint(
+            runtime.retry_outlook.repeated_workflows or ()
+        )
     if must_wait:
         raise Rejection("children_running", task=task.id)
 

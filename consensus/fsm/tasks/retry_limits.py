@@ -8,9 +8,10 @@ Invariants:
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.store.indexes import EMPTY_RUNTIME, runtime_of
+from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.options import OwnOptions, TaskOptions, Throttle
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME
 from quorate.scheduling.model.task import NewTask, Retry, Task
 
 _NO_OPTIONS = TaskOptions()

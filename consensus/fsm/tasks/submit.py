@@ -35,7 +35,7 @@ from quorate.consensus.fsm.store.unread_signals import find_receiver
 from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
-from quorate.consensus.fsm.tasks.failures import is_in_failure_handler, reset_for_retry
+from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.retry_limits import (
     note_own_options,
     options_for_retry,
@@ -53,8 +53,8 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.declaration import apply_declaration
-from quorate.scheduling.model.options import TaskRuntime
 from quorate.scheduling.model.retries import RetryFrom
+from quorate.scheduling.model.runtime import NO_TIME_LIMITS, StartDelay, TaskRuntime
 from quorate.scheduling.model.task import (
     TERMINAL_STATES,
     Lineage,
@@ -446,7 +446,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         store.now.stamp,
         HELD,
         options=new.options,
-        runtime=TaskRuntime(delay_until_age=store.age + delay_ms) if delay_ms else None,
+        runtime=TaskRuntime(delay=StartDelay(until_age=store.age + delay_ms)) if delay_ms else None,
         lineage=lineage,
         has_recorded_arguments=new.has_recorded_arguments,
         types_digest=_find_types_digest(store, new, lineage),
@@ -580,7 +580,8 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> No
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
     delete_rows(store, footprint_of(task))
     task.failures = task.peer_failures = task.pending_dependencies = 0
-    reset_for_retry(task)
+    if task.runtime is not None:
+        task.runtime.clear_failure()
     task.peer, task.incarnation, task.result, task.error = "", 0, None, None
     task.ended_stamp = task.end_seq = task.due_ms = task.history_bytes = 0
     task.due_by_age = task.is_failure = False
@@ -599,12 +600,9 @@ def postpone(store: Store, task: Task) -> None:
     if options is None or not options.debounce_ms:
         return
     runtime = runtime_of(task)
-    if options.debounce_max_ms:
-        limit = store.age + options.debounce_max_ms
-        runtime.debounce_limit_age = min(limit, runtime.debounce_limit_age or limit)
-    start = store.age + options.debounce_ms
-    runtime.delay_until_age = start = min(start, runtime.debounce_limit_age or start)
-    task.not_before_ms = max(1, min(store.scheduling_ms + start - store.age, MAX_MS))
+    runtime.delay = runtime.delay.debounced(store.age, options.debounce_ms, options.debounce_max_ms)
+    left_ms = runtime.delay.until_age - store.age
+    task.not_before_ms = max(1, min(store.scheduling_ms + left_ms, MAX_MS))
 
 
 def replace_submission(store: Store, task: Task, new: NewTask) -> None:
@@ -615,8 +613,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     task.queue, task.priority, task.principal, task.trace = new.queue, new.priority, new.principal, new.trace
     task.timeout_ms, task.deadline_ms = new.timeout_ms, _deadline_of(store, new)
     runtime = runtime_of(task)
-    runtime.expires_at_ms = runtime.expires_at_age = runtime.total_due = 0
-    runtime.escalated = False
+    runtime.limits = NO_TIME_LIMITS
     note_own_options(store, task, new)
     runtime.held_throttle = None  # A workflow has one if its first claim was withdrawn.
     start_expiry(store, task, new.waited_ms)
@@ -624,7 +621,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     postpone(store, task)
     store.attach(task)
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
-    if task.state is not State.READY or runtime.delay_until_age > store.age:
+    if task.state is not State.READY or runtime.delay.until_age > store.age:
         transitions.enqueue(store, task, "debounced")
         return
     # The task keeps its place in the queue, or else steady submissions would keep it behind a backlog forever.

@@ -11,6 +11,7 @@ Invariants:
 """
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.coordination import attempt_lease
 from quorate.consensus.fsm.records.core import NotifyState, StoppingAttempt, Tombstone
@@ -117,7 +118,7 @@ def enqueue(store: Store, task: Task, kind: str) -> None:
 
 def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
     """Return `due_ms` and `due_by_age` for a task whose delay or start time has not passed."""
-    if task.runtime is not None and (until := task.runtime.delay_until_age):
+    if task.runtime is not None and (until := task.runtime.delay.until_age):
         return (until, True) if until > store.age else None
     return (task.not_before_ms, False) if task.not_before_ms > store.scheduling_ms else None
 
@@ -126,7 +127,7 @@ def _mark_ready(store: Store, task: Task) -> None:
     task.state, task.due_ms, task.due_by_age = READY, 0, False
     task.ready_stamp, task.ready_elapsed = store.now.stamp, store.now.elapsed
     if task.runtime is not None:
-        task.runtime.promoted = task.runtime.is_woken_by_timer = False
+        task.runtime.position = task.runtime.position.for_next_wait()
     update_boost(store, task)
 
 
@@ -149,8 +150,8 @@ def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
     store.tasks.touch(task.id)
     store.leave(task)
     _mark_ready(store, task)
-    if by_timer and task.runtime is not None:
-        task.runtime.is_woken_by_timer = task.runtime.has_journal
+    if by_timer and task.runtime is not None and task.runtime.has_journal:
+        task.runtime.position = replace(task.runtime.position, is_woken_by_timer=True)
     task.reason = task.reason if task.reason in RETRIED_HOLDS else ""
     store.enter(task)
     record_event(store, task, "ready")
@@ -175,7 +176,8 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     store.enter(task)
     if overtaken is not None:
         with store.reorder(overtaken):
-            runtime_of(overtaken).promoted = True
+            runtime = runtime_of(overtaken)
+            runtime.position = replace(runtime.position, is_promoted=True)
     adjust_running(store, peer, 1)
     if store.breaker_index.tripped:
         start_probe(store, task)
@@ -213,7 +215,7 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
         unique_key_of(task),
         {} if options is None else options.requires,
         # While the failure handler runs, the task's error describes an earlier attempt.
-        needs_stack and not (task.runtime is not None and task.runtime.failing),
+        needs_stack and not (task.runtime is not None and task.runtime.failure_handler.is_active),
         schedule=task.schedule,
     )
     store.stopping.put(attempt)
@@ -482,7 +484,7 @@ def _add_row(
     result, task.result = task.result, None
     packed = encode(task)
     task.result = result
-    handled = task.runtime.handled if task.runtime is not None else None
+    handled = task.runtime.failure_handler.result if task.runtime is not None else None
     args_bytes = len(task.args) if task.options is None else total_args_bytes(task)
     tombstone = Tombstone(
         task.id,

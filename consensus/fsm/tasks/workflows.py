@@ -48,6 +48,7 @@ from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS, is_held
 from quorate.scheduling.model.published import BEFORE_START, MAX_PUBLISHED_NAMES, Publication, VersionedValue
 from quorate.scheduling.model.retries import Obstacle, RetryFrom
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
+from quorate.scheduling.model.runtime import NO_OUTLOOK
 from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
@@ -67,12 +68,14 @@ def start(store: Store, task: Task) -> WorkflowRecord:
     hold_throttle(store, task)
     if not task.start_rank:
         store.tasks.touch(task.id)
-        runtime_of(task).start_rank = task.fence
+        runtime = runtime_of(task)
+        runtime.position = replace(runtime.position, start_rank=task.fence)
     if not record.version:
         store.tasks.touch(task.id)
         runtime = runtime_of(task)
         versions = versions_of(store.sessions.records[task.peer].info, task.handler)
-        record.version = runtime.version = runtime.version or oldest_version(versions or (FIRST_VERSION,))
+        record.version = runtime.variants.version or oldest_version(versions or (FIRST_VERSION,))
+        runtime.variants = runtime.variants.with_version(record.version)
         store.namespace_counts[task.namespace].workflows += not runtime.has_journal
         runtime.has_journal = True
         journals.mark_workflow(store, task)  # Its handler may have been unknown at the submission.
@@ -266,7 +269,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     store.blob_index.count(task.id, task.args, -1)
     store.blob_index.count(task.id, outcome.args, 1)
     task.state, task.args, task.has_recorded_arguments = State.READY, outcome.args, True
-    runtime_of(task).start_rank = 0
+    runtime = runtime_of(task)
+    runtime.position = replace(runtime.position, start_rank=0)
     transitions.end_attempt(store, task, "restarted", "")
 
 
@@ -299,7 +303,7 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
         store.check_lookup(command.lookup_index)
     task = transitions.live_task(store, command.task)
     record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
-    if task.runtime is not None and task.runtime.failing:
+    if task.runtime is not None and task.runtime.failure_handler.is_active:
         raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
     if record is None and declared is not None and not declared.is_workflow:
         raise Rejection("not_a_workflow", task=task.id, handler=task.handler)
@@ -379,7 +383,7 @@ def _is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
 
 def cancel(store: Store, task: Task, reason: str) -> None:
     """Cancel an unfinished task, or request the cancellation if it is a started workflow."""
-    if task.runtime is not None and task.runtime.dropped_signals and task.error is not None:
+    if task.runtime is not None and task.runtime.summary.dropped_signals and task.error is not None:
         # Only the failure handler is left to cancel. The run must end as failed, so that a retry can read its signals.
         transitions.keep_until_stopped(store, task, needs_stack=False)
         transitions.fail(store, task, task.error, "")
@@ -398,7 +402,8 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
         return False  # A retry that still waits for its key or throttle has done nothing since the workflow failed.
     store.tasks.touch(task.id)
     with store.timers.edit_limits(task) as runtime:
-        runtime.is_cancelling, runtime.total_due = True, 0
+        runtime.is_cancelling = True
+        runtime.limits = runtime.limits.without_total_timeout()
     journals.announce(store, record, CancelRequested(reason[:TEXT_MAX]))
     record.cancellation, record.cancellation_error, record.is_cancellation_new = reason[:TEXT_MAX], error, True
     transitions.record_event(store, task, "cancel_requested", reason)
@@ -432,7 +437,7 @@ def find_obstacle(store: Store, task: Task) -> Obstacle:
     if task.runtime is None or not task.runtime.has_journal:
         return ""
     is_retained = task.id in store.workflows.records or archive.needs_restore(store, task)
-    return task.runtime.obstacle or ("" if is_retained else "journal_lost")
+    return task.runtime.retry_outlook.obstacle or ("" if is_retained else "journal_lost")
 
 
 def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
@@ -441,15 +446,15 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
     if runtime is None:
         return
     starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
-    runtime.held_throttle = runtime.retry_point = runtime.repeated_workflows = None
-    runtime.start_rank = 0
-    runtime.obstacle = ""
+    runtime.held_throttle = None
+    runtime.retry_outlook = NO_OUTLOOK
+    runtime.position = replace(runtime.position, start_rank=0)
     record = store.workflows.records.get(task.id)
     if record is not None:
         with store.workflows.edit(record):
             record.is_closed = record.timed_out = record.has_started = False
             record.has_choice = choice is not None
-        if runtime.dropped_signals:
+        if runtime.summary.dropped_signals:
             transitions.deliver_signals(store, unread_signals.withdraw_dropped(store, task, record))
     if starts_again:
         _start_again(store, task, record)
@@ -463,7 +468,7 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
 def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
     runtime = runtime_of(task)
     runtime.has_journal = False
-    runtime.version = ""
+    runtime.variants = runtime.variants.with_version("")
     runtime.was_retried = True
     record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
     if runtime.published:

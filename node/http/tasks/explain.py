@@ -33,7 +33,7 @@ from quorate.node.http.task_info import current_reason, has_ended, read_timeline
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST, describe_hold
-from quorate.scheduling.model.options import TaskRuntime
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId, decode_timeline
 
 MAX_LISTED_DEPENDENCIES: Final = 20
@@ -190,7 +190,7 @@ class _Explainer:
 
     def _scheduled(self) -> Iterator[str]:
         task, retry, left_s = self.task, self.info.retry, self._set_start_time()
-        if not task.due_by_age or self.runtime.delay_until_age == task.due_ms:
+        if not task.due_by_age or self.runtime.delay.until_age == task.due_ms:
             yield f"the task is scheduled to start no earlier than {self.info.until}"
         elif (last := read_timeline(task)[-1].kind) == "requeued":
             yield f"attempt {task.attempt} was lost with its peer; the next attempt starts in {left_s:.1f} s"
@@ -234,10 +234,10 @@ class _Explainer:
             expected_s=(machine.expected_ms(task.current_handler) or 0) / 1000 or None,
             timeout_left_s=left_ms / 1000 if task.due_ms else None,
             checkpoint=checkpoints.last or None if checkpoints else None,
-            phase="failure" if self.runtime.failing else "main",
+            phase="failure" if self.runtime.failure_handler.is_active else "main",
         )
         yield f"{self._attempt_name} has been running on peer {run.peer} since {run.since} ({run.elapsed_s:.1f} s)"
-        if self.runtime.failing:
+        if self.runtime.failure_handler.is_active:
             yield f"it is running the failure handler {task.current_handler}"
         if run.expected_s:
             yield f"this handler usually takes about {run.expected_s:.1f} s"
@@ -264,11 +264,11 @@ class _Explainer:
         yield f"the task failed permanently at {at}{_error_suffix(task.error)}"
         if plan := self.info.plan:
             yield f"recovery strategy {plan.strategy} chose the action {plan.action} after attempt {plan.attempt}"
-        if runtime.failing and task.options is not None and task.options.on_failure is not None:
+        if runtime.failure_handler.is_active and task.options is not None and task.options.on_failure is not None:
             handler = f"its failure handler {task.current_handler}"
-            if runtime.handling_error is not None:
-                yield f"{handler} failed as well{_error_suffix(runtime.handling_error)}"
-            elif runtime.handled is not None:
+            if runtime.failure_handler.error is not None:
+                yield f"{handler} failed as well{_error_suffix(runtime.failure_handler.error)}"
+            elif runtime.failure_handler.result is not None:
                 yield f"{handler} succeeded"
         if self.advice.is_superseded:
             yield "it cannot be retried, because it is debounced and a newer task has had its unique key"
@@ -288,14 +288,14 @@ class _Explainer:
         if task.deadline_ms:
             action = task.options.at_deadline if task.options is not None else "nothing"
             yield f"its deadline is {format_time(task.deadline_ms)}{_AT_DEADLINE[action]}"
-        if runtime.expires_at_ms:
-            yield f"it expires unless it starts before {format_time(runtime.expires_at_ms)}"
-        if runtime.total_due:
-            yield f"its total timeout expires in {max(0, runtime.total_due - self.now.elapsed) / 1000:.1f} s"
+        if runtime.limits.expires_at_ms:
+            yield f"it expires unless it starts before {format_time(runtime.limits.expires_at_ms)}"
+        if runtime.limits.total_due:
+            yield f"its total timeout expires in {max(0, runtime.limits.total_due - self.now.elapsed) / 1000:.1f} s"
 
     def _ready(self) -> Iterator[str]:
         task, info, found = self.task, self.info, self.machine.explain(self.task)
-        inherited = self.runtime.inherited_priority
+        inherited = self.runtime.inherited.priority
         info.position = copy_fields(
             QueuePositionInfo,
             task,

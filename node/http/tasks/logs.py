@@ -74,7 +74,7 @@ async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery)
 @route(api.PROGRESS)
 async def get_progress(service: HttpService, request: HttpRequest, query: ProgressQuery) -> ProgressInfo:
     task = service.require_task(request)
-    workflow = service.peer.machine.workflows.get(task.id) or task.runtime
+    workflow = service.peer.machine.workflows.get(task.id) or (None if task.runtime is None else task.runtime.summary)
     stored = None
     if workflow is not None and workflow.progress is not None:
         done, total, text = workflow.progress

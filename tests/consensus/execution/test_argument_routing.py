@@ -179,7 +179,7 @@ def test_rollout_gives_a_task_the_only_version_that_accepts_it(args: Any, versio
         log.done(Claim("a", 1, ((id_of(number), 0),), versions={id_of(number): route["a"]}))
         runtime = log.task(number).runtime
         assert runtime is not None
-        assert (runtime.version, runtime.rollouts) == (version, ("h",) if version == "2" else ())
+        assert (runtime.variants.version, runtime.variants.rollouts) == (version, ("h",) if version == "2" else ())
     assert overrides == {"", version}
 
 

@@ -18,7 +18,8 @@ from quorate.consensus.protocol.commands import (
     Submit,
 )
 from quorate.consensus.protocol.ports import ISOLATED_TASK
-from quorate.scheduling.model.options import Constraint, TaskOptions, TaskRuntime
+from quorate.scheduling.model.options import Constraint, TaskOptions
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.placement.score import Candidate, PeerLoad, PlacementRequest, Weights
 from quorate.scheduling.placement.strategies import PlacementPolicy, by_affinity

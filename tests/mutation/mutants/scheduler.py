@@ -257,7 +257,7 @@ def reset_total_timeout_on_retry(patch: Patcher) -> None:
 
     def mutated(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
         reschedule(store, task, delay_ms, kind, detail)
-        if kind == "retrying" and task.runtime is not None and task.runtime.total_due:
+        if kind == "retrying" and task.runtime is not None and task.runtime.limits.total_due:
             with store.timers.edit_limits(task):
                 deadlines.start_total_timeout(store, task)
 

@@ -46,7 +46,7 @@ def ignore_debounce_limit(patch: Patcher) -> None:
 
     def mutated(store: Store, task: Task) -> None:
         if task.runtime is not None:
-            task.runtime.debounce_limit_age = 0
+            task.runtime.delay = replace(task.runtime.delay, limit_age=0)
         postpone(store, task)
 
     patch.setattr(submit, "postpone", mutated)

@@ -12,7 +12,7 @@ from quorate.node.history import FILE_NAME
 from quorate.node.history.failures import FailureQuery, build_failure_query, group_failures
 from quorate.scheduling.model.failures import failure_group_of
 from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
-from quorate.scheduling.model.options import TaskRuntime
+from quorate.scheduling.model.runtime import TaskRuntime, WorkflowSummary
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import FailedCall
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, floor_at, wait_until_durable
@@ -66,7 +66,10 @@ async def test_skipped_tasks_are_open_but_calls_are_not(harness: HistoryHarness)
     assert history.summarize_failures(FailureQuery(None, NO_FLOOR, 10, 10)) == group_failures([ended(1), skipped], 10)
 
 
-WORKFLOW = replace(ended(3), runtime=TaskRuntime(failed_calls=(FailedCall("bank.charge", "Refused", "payments"),)))
+WORKFLOW = replace(
+    ended(3),
+    runtime=TaskRuntime(summary=WorkflowSummary(failed_calls=(FailedCall("bank.charge", "Refused", "payments"),))),
+)
 RESUMED = replace(row(4), runtime=TaskRuntime(was_retried=True))
 
 

@@ -19,7 +19,7 @@ from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.history import RetentionFloor
-from quorate.scheduling.model.options import TaskRuntime
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.harness import NO_FLOOR
 from tests.node.history.rows import row

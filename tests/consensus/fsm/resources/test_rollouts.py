@@ -42,7 +42,7 @@ def claim_version(log: LogHarness, number: int, peer: str) -> str:
     claims = ((id_of(number), log.task(number).attempt),)
     (fence,) = log.done(Claim(peer, 1, claims), peer)
     runtime = log.task(number).runtime
-    return runtime.version if fence and runtime is not None else ""
+    return runtime.variants.version if fence and runtime is not None else ""
 
 
 def test_increasing_rollout_percentage_never_moves_tasks_back_to_old_version() -> None:
@@ -122,7 +122,9 @@ def test_promotion_and_rollback_affect_only_new_attempts() -> None:
     assert set(before.values()) == {"1", "2"}
     log.done(FinishRollout("h", "rolled_back", "it looks wrong", "ann"))
     assert {claim_version(log, number, "a") for number in range(21, 31)} == {"1"}
-    assert all((runtime := log.task(number).runtime) and runtime.version == got for number, got in before.items())
+    assert all(
+        (runtime := log.task(number).runtime) and runtime.variants.version == got for number, got in before.items()
+    )
     log.done(FinishRollout("h", "promoted", "", "ann"))
     assert {claim_version(log, number, "a") for number in range(31, 41)} == {"2"}
     history = log.machine.rollouts["h"].history

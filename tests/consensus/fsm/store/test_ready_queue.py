@@ -226,7 +226,7 @@ def test_task_with_longer_chain_of_dependents_runs_first() -> None:
     assert log.machine.expected_ms("h") == pytest.approx(8_000, abs=10)
     log.submit(new(2), new(3), new(4, after=(3,)), new(5, after=(4,)))
     assert head(log.machine) == [id_of(number) for number in (3, 2)]
-    assert log.task(3).runtime.tail_ms == pytest.approx(16_000, abs=20)  # type: ignore[union-attr]
+    assert log.task(3).runtime.inherited.tail_ms == pytest.approx(16_000, abs=20)  # type: ignore[union-attr]
     check_invariants(log.machine)
 
 

@@ -93,7 +93,7 @@ def test_failure_handling_matches_reference_model(outcomes: list[str], *, has_ha
             if phase == "failure":
                 assert ended.error == BROKEN
                 assert ended.runtime is not None
-                assert ended.runtime.handled == (b"7" if outcome == "succeed" else None)
+                assert ended.runtime.failure_handler.result == (b"7" if outcome == "succeed" else None)
             break
         if outcome == "failure_handler":
             phase, failures = "failure", 0

@@ -159,7 +159,7 @@ def test_signal_is_rejected_by_an_ordinary_task_and_an_ended_workflow(log: Workf
     log.rejected(SendSignal(ONE, "go", b"1"), "already_ended")
     runtime = log.ended(1).runtime
     assert runtime is not None
-    assert runtime.unread_signals == 1
+    assert runtime.summary.unread_signals == 1
 
 
 # --- Suspension
@@ -639,7 +639,7 @@ def test_journal_leaves_the_state_with_a_purge_or_soon_after_the_end(log: Workfl
 def version_of(log: WorkflowHarness, number: int) -> str:
     runtime = log.task(number).runtime
     assert runtime is not None
-    return runtime.version
+    return runtime.variants.version
 
 
 def test_workflow_keeps_its_version_through_a_rollout_until_it_restarts(log: WorkflowHarness) -> None:
