@@ -65,7 +65,7 @@ def set_limits(store: Store, command: SetLimits) -> None:
 
 def apply_op(store: Store, op: Op, command: Command) -> Applied:
     """Apply the decoded command of an operation."""
-    if store.peer_losses.records:
+    if store.peer_failures.losses.records:
         leases.record_peer_activity(store, op.peer, op.incarnation)
     try:
         if not has_marker(op.command, REFERENCE_MARKER):

@@ -84,7 +84,7 @@ def _find_namespace(store: Store, command: Command) -> str:
         return command.namespace
     if not isinstance(command, SendSignal | Cancel | MakeReady | RetryTask):
         return ""
-    task = store.tasks.records.get(command.task) or store.tombstones.records.get(command.task)
+    task = store.tasks.records.get(command.task) or store.history.tombstones.records.get(command.task)
     return "" if task is None else task.namespace
 
 
@@ -97,7 +97,9 @@ def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None
 def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
     """Return the task that a pending update with start or a recent duplicate with this key has reached, or None."""
     pending = updates.find_pending_start(store, namespace, key)
-    if pending is not None or not store.recent_names:  # Every submission has a key, and building a name is expensive.
+    if (
+        pending is not None or not store.history.recent_names
+    ):  # Every submission has a key, and building a name is expensive.
         return pending
     return read_key_use(archive.find_recent(store, name_submission(namespace, key)))
 

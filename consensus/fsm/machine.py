@@ -72,16 +72,16 @@ class StateMachine:
         """The task defaults have not changed since this log index. It differs between peers, and is not replicated."""
         self.tasks: Mapping[TaskId, Task] = store.tasks.records
         """The unfinished tasks. Read a task again after each entry, because the object may be a copy."""
-        self.stopping, self.tombstones = store.stopping.records, store.tombstones.records
-        self.sessions, self.failures = store.sessions.records, store.failures.records
+        self.stopping, self.tombstones = store.stopping.records, store.history.tombstones.records
+        self.sessions, self.failures = store.sessions.records, store.peer_failures.reports.records
         self.handlers = store.handlers.records
         """Every handler that any peer has ever registered, by name."""
         self.namespaces, self.pauses = store.namespaces.records, store.pauses.records
         self.breakers, self.rollouts = store.breakers.records, store.rollouts.records
         self.configs, self.join_tokens = store.configs.records, store.join_tokens.records
         self.blobs = store.blob_index
-        self.history, self.history_shares = store.history_index, store.history_shares.records
-        self.recent_records = store.recent_records.records
+        self.history, self.history_shares = store.history.index, store.history.shares.records
+        self.recent_records = store.history.recent_records.records
         self.schedules = ScheduleQueries(store)
         self.kv = kv.KvQueries(store)
         self.workflows = WorkflowQueries(store)
@@ -160,7 +160,7 @@ class StateMachine:
             deadlocks.resolve(store)
         if store.stale_priorities:
             recompute_priorities(store)
-        if store.conflict_index.disputed:
+        if store.reconciliation.index.disputed:
             record_ended_tasks(store)
         self.claimable.update()
         store.end_entry()
@@ -189,8 +189,8 @@ class StateMachine:
         self.erasure_index, self.erased_disks = now.erasure_index, now.erased_disks
         self.ready_count, self.was_routine = store.ready.count, store.is_routine
         self.woken_count = store.ready.woken_count
-        self.live_bytes, self.tombstone_bytes = store.live_bytes, store.tombstone_bytes
-        self.kv_bytes, self.checkpoint_bytes = store.value_index.size, store.checkpoint_bytes
+        self.live_bytes, self.tombstone_bytes = store.live_bytes, store.history.recent_bytes
+        self.kv_bytes, self.checkpoint_bytes = store.values.size_bytes, store.checkpoints.size_bytes
         self.history_expired_early, self.failures_expired_early = now.history_expired_early, now.failures_expired_early
         self.conflicts_expired_early = now.conflicts_expired_early
 
@@ -215,7 +215,7 @@ class StateMachine:
 
     def awaits_activity(self, peer: str) -> bool:
         """Return whether an operation from `peer` is needed to show that it has survived another peer's failure."""
-        return any(peer in loss.awaited for loss in self._store.peer_losses.records.values())
+        return any(peer in loss.awaited for loss in self._store.peer_failures.losses.records.values())
 
     @property
     def age(self) -> int:
@@ -234,9 +234,9 @@ class StateMachine:
     def approximate_bytes(self) -> int:
         """A rough estimate of the size of a snapshot."""
         store = self._store
-        unfinished = len(self.tasks) + len(store.staged_tasks.records)
-        records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.updates.records))
-        payload = max(store.live_bytes, store.tombstone_bytes)  # The two overlap.
+        unfinished = len(self.tasks) + len(store.staging.tasks.records)
+        records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.workflows.updates.records))
+        payload = max(store.live_bytes, store.history.recent_bytes)  # The two overlap.
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 
     @property
@@ -287,11 +287,11 @@ class StateMachine:
 
     def count_parked(self, namespaces: Iterable[str]) -> Counter[str]:
         """Count the tasks of some namespaces that need an operator, by reason."""
-        return Counter(reason for name in namespaces for reason in self._store.parked.get(name, {}).values())
+        return Counter(reason for name in namespaces for reason in self._store.held.parked.get(name, {}).values())
 
     def list_held(self, reason: str) -> list[TaskId]:
         """List the tasks that wait for an operator for one reason, and are no longer tried again."""
-        parked = [self.tasks[task] for tasks in self._store.parked.values() for task in tasks]
+        parked = [self.tasks[task] for tasks in self._store.held.parked.values() for task in tasks]
         return [task.id for task in parked if task.state is State.HELD and task.reason == reason]
 
     def ready_classes(self) -> Iterator[tuple[Task, int]]:
@@ -310,20 +310,20 @@ class StateMachine:
 
     def list_committed_stagings(self) -> set[int]:
         """Return the fencing tokens of the attempts that have committed, but whose tasks do not all exist yet."""
-        return {record.fence for record in self._store.stagings.records.values() if record.state == "committed"}
+        return {record.fence for record in self._store.staging.attempts.records.values() if record.state == "committed"}
 
     def is_being_created(self, task: TaskId) -> bool:
         """Return whether a staged task has been committed, but does not exist yet."""
-        staged = self._store.staged_tasks.records.get(task)
-        return staged is not None and self._store.stagings.records[staged.parent].state == "committed"
+        staged = self._store.staging.tasks.records.get(task)
+        return staged is not None and self._store.staging.attempts.records[staged.parent].state == "committed"
 
     def by_key(self, namespace: str, key: str) -> TaskId | None:
         """Return the ID of the unfinished or recently ended task that has this idempotency key, or None."""
-        return self._store.keys.get((namespace, key))
+        return self._store.tasks.keys.get((namespace, key))
 
     def by_unique_key(self, key: UniqueKey) -> TaskId | None:
         """Return the workflow that a signal with start would reach, or else the latest unfinished task."""
-        seqs = self._store.unique_keys.get(key)
+        seqs = self._store.unique_keys.holders.get(key)
         if not seqs:
             return None
         latest = self._store.by_seq[seqs[-1]]
@@ -333,11 +333,11 @@ class StateMachine:
     def dependents_of(self, task: TaskId) -> Iterator[Task]:
         """Iterate over the unfinished tasks that depend on `task`, in submission order."""
         by_seq = self._store.by_seq
-        return (by_seq[seq] for seq in self._store.dependents.get(task, ()))
+        return (by_seq[seq] for seq in self._store.graph.dependents.get(task, ()))
 
     def dependent_count(self, task: TaskId) -> int:
         """Return the number of unfinished tasks that depend on `task`."""
-        return len(self._store.dependents.get(task, ()))
+        return len(self._store.graph.dependents.get(task, ()))
 
     def results_for(self, task: Task) -> dict[TaskId, bytes]:
         """Return the JSON results of the task's successful dependencies."""

@@ -11,8 +11,6 @@ Invariants:
   `tests/formats` checks this.
 """
 
-from collections import deque
-
 import msgspec
 
 from quorate.consensus.fsm.coordination.wait_queues import refresh
@@ -147,7 +145,7 @@ class StoreLoader:
                 f"expected state hash {header.state_hash.hex()}, got {store.state_hash.hex()}; if another version of "
                 "Quorate wrote the snapshot, its records are incompatible, so install that version"
             )
-        store.tombstone_expiry = deque(sorted(store.tombstone_expiry, key=lambda waiting: waiting[2]))
+        store.history.end_loading()
         store.throttle_index.end_loading()
         store.ready.end_loading()
         return store

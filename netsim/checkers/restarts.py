@@ -38,7 +38,7 @@ class RestartsInvisible(TaskEventChecker):
     def _check_children(self, host: SimHost) -> None:
         machine = host.live_peer.machine
         for task in sorted(self._cancelled):
-            abandoned = machine._store.abandoned.records.get(task)
+            abandoned = machine._store.workflows.abandoned.records.get(task)
             if abandoned is not None and abandoned.to_cancel:
                 continue
             self._cancelled.remove(task)

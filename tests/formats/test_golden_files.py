@@ -56,7 +56,7 @@ def test_golden_logs_cover_every_table_and_command() -> None:
 
 def test_golden_replay_detects_a_new_limit_on_signals(monkeypatch: pytest.MonkeyPatch) -> None:
     def send_at_most_three(store: Store, command: SendSignal) -> None:
-        record = store.workflows.records.get(command.task)
+        record = store.workflows.journals.records.get(command.task)
         if record is not None and record.unread_signals >= 3:
             raise Rejection("journal_full", task=command.task)
         workflows.send_signal(store, command)

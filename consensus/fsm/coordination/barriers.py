@@ -37,10 +37,10 @@ MAX_RECENT_KEYS = 8
 def arrive(store: Store, command: Arrive) -> Done:
     """Record a participant's arrival at a barrier, starting a new generation (round) if necessary."""
     if command.lease:
-        store.check_alive(command.lease)
+        store.leases.check_alive(command.lease)
     known = _find_arrival(store, command)
     if known is not None and command.key in known.keys:
-        is_rejoining = known.is_lost and store.generations.records[known.generation].state == "open"
+        is_rejoining = known.is_lost and store.barriers.generations.records[known.generation].state == "open"
         if not is_rejoining:
             return _replay_result(store, known, command.key)
     validate_arrival(store, command)
@@ -61,20 +61,20 @@ def result_of(record: BarrierGeneration | VoteRecord) -> Done:
 
 def _replay_result(store: Store, known: BarrierArrival, key: str) -> Done:
     if key == known.keys[-1]:
-        return result_of(store.generations.records[known.generation])
+        return result_of(store.barriers.generations.records[known.generation])
     raise Rejection("arrival_superseded", field="party", party=known.party)
 
 
 def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
     """Reject an arrival that `arrive` would reject after `preceding` arrivals at other barriers. Change nothing."""
     check_owned(store, (command.namespace,))
-    if "." in command.lease and len(store.lock_index.by_lease.get(command.lease, ())) >= MAX_PER_ATTEMPT:
+    if "." in command.lease and len(store.leases.requests.get(command.lease, ())) >= MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
-    if len(store.arrivals.records) + preceding >= MAX_ARRIVALS:
+    if len(store.barriers.arrivals.records) + preceding >= MAX_ARRIVALS:
         raise Rejection("too_many_arrivals", limit=MAX_ARRIVALS)
     current = current_generation(store, command.namespace, command.name)
     if current is None:
-        if len(store.generations.records) + preceding >= MAX_GENERATIONS:
+        if len(store.barriers.generations.records) + preceding >= MAX_GENERATIONS:
             raise Rejection("too_many_barriers", limit=MAX_GENERATIONS)
         return
     if current.entry_generation:
@@ -91,12 +91,12 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
 def _open(store: Store, command: Arrive) -> BarrierGeneration:
     number, until = store.next_ticket(), store.now.elapsed + command.timeout_ms
     generation = record_from(command, BarrierGeneration, number=number, until=until, since=store.now.stamp)
-    store.generations.put(generation)
+    store.barriers.generations.put(generation)
     return generation
 
 
 def _shorten_timeout(store: Store, generation: BarrierGeneration, timeout_ms: int) -> None:
-    with store.generations.edit(generation):
+    with store.barriers.generations.edit(generation):
         generation.until = min(generation.until, store.now.elapsed + timeout_ms)
 
 
@@ -111,9 +111,9 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
 
 def _move_to_lease(store: Store, arrival: BarrierArrival, lease: str) -> None:
     previous = arrival.lease
-    with store.arrivals.edit(arrival):
+    with store.barriers.arrivals.edit(arrival):
         arrival.lease = lease
-    store.drop_session_if_drained(previous)
+    store.leases.drop_session_if_drained(previous)
 
 
 def _add_arrival(
@@ -125,7 +125,7 @@ def _add_arrival(
         keys = [*known.keys, key][-MAX_RECENT_KEYS:]
         _drop_arrival(store, known)
     number, now = store.next_ticket(), store.now.stamp
-    store.arrivals.put(
+    store.barriers.arrivals.put(
         record_from(party, BarrierArrival, number=number, keys=keys, generation=generation.number, since=now)
     )
     _count(store, generation, 1)
@@ -133,7 +133,7 @@ def _add_arrival(
 
 def _count(store: Store, generation: BarrierGeneration, present: int, lost: int = 0) -> None:
     """Change the numbers of present and lost parties, and let the barrier pass if it awaits no others."""
-    store.generations.touch(generation.number)
+    store.barriers.generations.touch(generation.number)
     generation.present += present
     generation.lost += lost
     if generation.present + generation.lost >= generation.parties:
@@ -146,11 +146,11 @@ def depart(store: Store, command: Depart) -> Done:
     if known is not None and command.key in known.keys:
         return _replay_result(store, known, command.key)
     if known is not None and not known.is_lost:
-        entered = store.generations.records[known.generation]
+        entered = store.barriers.generations.records[known.generation]
         if entered.state == "open" and not entered.entry_generation:
             remove_party(store, known, has_withdrawn=True)  # The barrier is not complete yet.
             return result_of(entered)
-        leaving = store.generations.records.get(entered.exit_generation or entered.number)
+        leaving = store.barriers.generations.records.get(entered.exit_generation or entered.number)
         if leaving is not None and leaving.entry_generation:
             if leaving.state == "open" and known.generation != leaving.number:
                 _shorten_timeout(store, leaving, command.timeout_ms)
@@ -166,21 +166,21 @@ def _open_exit(store: Store, entered: BarrierGeneration) -> None:
     leaving.parties, leaving.present, leaving.lost = entered.present, 0, 0
     leaving.state, leaving.detail = "open", ""
     entered.exit_generation = number
-    store.generations.put(leaving)
+    store.barriers.generations.put(leaving)
 
 
 def _end(store: Store, generation: BarrierGeneration, state: GenerationState, detail: Detail = "") -> None:
     is_entry = generation.style == "double" and not generation.entry_generation
     opens_exit = state == "passed" and is_entry and generation.present > 0
     retained_until = max(1, store.now.elapsed + generation.retention_ms)
-    with store.generations.edit(generation):
+    with store.barriers.generations.edit(generation):
         generation.state, generation.detail = state, detail
         generation.until = 0 if opens_exit else retained_until
     emit_outcome(store, generation, generation.present, generation.parties)
     if opens_exit:
         _open_exit(store, generation)
-    if (entered := store.generations.records.get(generation.entry_generation)) is not None:
-        with store.generations.edit(entered):
+    if (entered := store.barriers.generations.records.get(generation.entry_generation)) is not None:
+        with store.barriers.generations.edit(entered):
             entered.until = retained_until
     _drop_if_unused(store, generation)
 
@@ -203,7 +203,7 @@ def force_end(store: Store, command: ResolveBarrier) -> Done:
 
 def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool = False) -> None:
     """Remove a party whose lease has ended or that has stopped waiting."""
-    generation = store.generations.records[arrival.generation]
+    generation = store.barriers.generations.records[arrival.generation]
     current = current_generation(store, arrival.namespace, arrival.name)
     was_waiting = generation.state == "open" and not generation.entry_generation
     if was_waiting and generation.on_death == "shrink":
@@ -227,30 +227,30 @@ def on_timer(store: Store, generation: BarrierGeneration) -> None:
     if generation.state == "open":
         detail = coded("barrier.timed_out", present=generation.present, parties=generation.parties)
         _end(store, generation, "timed_out", detail)
-    elif members := store.barrier_index.members.get(generation.number):
-        _drop_arrival(store, store.arrivals.records[members[0]])
+    elif members := store.barriers.index.members.get(generation.number):
+        _drop_arrival(store, store.barriers.arrivals.records[members[0]])
     else:
-        store.generations.drop(generation.number)
+        store.barriers.generations.drop(generation.number)
 
 
 def _drop_arrival(store: Store, arrival: BarrierArrival) -> None:
-    store.arrivals.drop(arrival.number)
-    store.drop_session_if_drained(arrival.lease)
-    _drop_if_unused(store, store.generations.records[arrival.generation])
+    store.barriers.arrivals.drop(arrival.number)
+    store.leases.drop_session_if_drained(arrival.lease)
+    _drop_if_unused(store, store.barriers.generations.records[arrival.generation])
 
 
 def _drop_if_unused(store: Store, generation: BarrierGeneration) -> None:
     """Delete the record of a finished barrier generation (round) once no party can still ask for its outcome."""
-    is_needed = generation.is_current or generation.number in store.barrier_index.members
-    if not is_needed and generation.entry_generation not in store.generations.records:
-        store.generations.drop(generation.number)
+    is_needed = generation.is_current or generation.number in store.barriers.index.members
+    if not is_needed and generation.entry_generation not in store.barriers.generations.records:
+        store.barriers.generations.drop(generation.number)
 
 
 def _find_arrival(store: Store, command: Arrive | Depart) -> BarrierArrival | None:
     address = ("barrier", command.namespace, command.name)
-    return store.arrivals.records.get(store.barrier_index.parties.get((address, command.party), 0))
+    return store.barriers.arrivals.records.get(store.barriers.index.parties.get((address, command.party), 0))
 
 
 def current_generation(store: Store, namespace: str, name: str) -> BarrierGeneration | None:
     """Return the generation (round) that new arrivals join. That of a one-shot barrier may already have passed."""
-    return store.generations.records.get(store.barrier_index.current.get(("barrier", namespace, name), 0))
+    return store.barriers.generations.records.get(store.barriers.index.current.get(("barrier", namespace, name), 0))

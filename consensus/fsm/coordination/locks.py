@@ -50,7 +50,7 @@ BREAK_RETENTION_MS = 7 * 24 * 3600 * 1000
 
 def acquire(store: Store, command: Acquire) -> Done:
     """Grant the requested locks if they are free, and otherwise add the request to the wait queue."""
-    store.check_alive(command.lease)
+    store.leases.check_alive(command.lease)
     name, now = command.names[0], store.now
     if (known := _find_ticket(store, command, name)) is not None:
         return _reacquire(store, command, known)
@@ -83,13 +83,13 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
             raise Rejection("key_reused", field="Idempotency-Key")
         return result_of(store, ticket)
-    if not ticket.fence or ticket.hold_ms or ticket.first in store.lock_index.by_request or len(command.names) > 1:
+    if not ticket.fence or ticket.hold_ms or ticket.first in store.locks.index.by_request or len(command.names) > 1:
         raise Rejection("request_pending", field="owner", owner=command.owner or command.lease, name=ticket.name)
     if command.share != ticket.share and ticket.share:
         raise Rejection("cannot_upgrade", field="shared", name=ticket.name)
     if len(ticket.keys) >= MAX_REENTRANCY:
         raise Rejection("reentrancy_limit", name=ticket.name, limit=MAX_REENTRANCY)
-    store.tickets.touch(ticket.number)
+    store.locks.tickets.touch(ticket.number)
     ticket.keys = [*ticket.keys, command.key]
     return result_of(store, ticket)
 
@@ -114,9 +114,9 @@ def _validate(store: Store, command: Acquire) -> None:
         raise Rejection("malformed.duplicate_names", field="names")
     if command.hold_ms and count > 1:
         raise Rejection("malformed.hold_limit", field="names")
-    if "." in command.lease and len(store.lock_index.by_lease.get(command.lease, ())) + count > MAX_PER_ATTEMPT:
+    if "." in command.lease and len(store.leases.requests.get(command.lease, ())) + count > MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="names", limit=MAX_PER_ATTEMPT)
-    if len(store.primitives.records) + count > MAX_PRIMITIVES or len(store.tickets.records) >= MAX_TICKETS:
+    if len(store.locks.primitives.records) + count > MAX_PRIMITIVES or len(store.locks.tickets.records) >= MAX_TICKETS:
         raise Rejection("too_many_locks", locks=MAX_PRIMITIVES, tickets=MAX_TICKETS)
     store.check_live_bytes(len(command.data) * count, "data")
     addresses: list[Address] = [(command.kind, command.namespace, name) for name in command.names]
@@ -133,7 +133,10 @@ def _validate_name(store: Store, command: Acquire, address: Address) -> None:
     kind, _, name = address
     if len(command.names) > 1 and _find_ticket(store, command, name) is not None:
         raise Rejection("already_held", field="names", name=name)
-    if store.lock_index.is_in_use(address) and (limit := store.primitives.records[address].limit) != command.limit:
+    if (
+        store.locks.index.is_in_use(address)
+        and (limit := store.locks.primitives.records[address].limit) != command.limit
+    ):
         raise Rejection("limit_mismatch", field="limit", kind=kind, name=name, actual=limit, requested=command.limit)
     if command.share > command.limit:
         raise Rejection("too_many_permits", field="permits", count=command.share, limit=command.limit)
@@ -141,13 +144,13 @@ def _validate_name(store: Store, command: Acquire, address: Address) -> None:
         if holders := [_holder_name(store, ticket) for ticket in holders_of(store, address, 3)]:
             raise Rejection("held", kind=kind, name=name, holders=", ".join(holders))
         raise Rejection("held.delayed", kind=kind, name=name)
-    if len(store.lock_index.waiters.get(address, ())) >= MAX_WAITING:
+    if len(store.locks.index.waiters.get(address, ())) >= MAX_WAITING:
         raise Rejection("too_many_waiting", name=name, limit=MAX_WAITING)
 
 
 def _holder_name(store: Store, ticket: LockTicket) -> str:
     """Return a display name built from the holder's owner name and session label."""
-    session = store.client_sessions.records.get(ticket.lease)
+    session = store.leases.client_sessions.records.get(ticket.lease)
     label = "" if session is None or session.label == ticket.owner else session.label
     return f"{ticket.owner} ({label})" if ticket.owner and label else ticket.owner or label or ticket.lease
 
@@ -159,7 +162,7 @@ def release(store: Store, command: Release) -> None:
 def _give_up(store: Store, ticket: LockTicket, key: str) -> bool:
     """Undo one acquisition, or all of them if `key` is empty. Return whether that has removed the ticket."""
     if key and ticket.keys != [key]:
-        store.tickets.touch(ticket.number)
+        store.locks.tickets.touch(ticket.number)
         ticket.keys = [other for other in ticket.keys if other != key]
         return False
     remove_ticket(store, ticket, "released" if ticket.fence else "abandoned")
@@ -169,7 +172,7 @@ def _give_up(store: Store, ticket: LockTicket, key: str) -> bool:
 def withdraw(store: Store, command: Withdraw) -> Done:
     tickets = [ticket for name in command.names for ticket in _tickets_to_withdraw(store, command, name)]
     # Withdrawing one lock of an incomplete request for several locks also removes the others.
-    remaining = (ticket for ticket in tickets if ticket.number in store.tickets.records)
+    remaining = (ticket for ticket in tickets if ticket.number in store.locks.tickets.records)
     return Done([str(ticket.number) for ticket in remaining if _give_up(store, ticket, command.key)])
 
 
@@ -177,7 +180,9 @@ def _tickets_to_withdraw(store: Store, command: Withdraw, name: str) -> list[Loc
     if command.key:
         ticket = _find_ticket(store, command, name)
         return [ticket] if ticket is not None and command.key in ticket.keys else []
-    owned = map(store.tickets.records.__getitem__, store.lock_index.parties.get((command.lease, command.owner), ()))
+    owned = map(
+        store.locks.tickets.records.__getitem__, store.locks.index.parties.get((command.lease, command.owner), ())
+    )
     return [ticket for ticket in owned if ticket.address == (command.kind, command.namespace, name)]
 
 
@@ -186,7 +191,7 @@ def proclaim(store: Store, command: Proclaim) -> None:
     if ticket.is_revoked:
         raise Rejection("not_held.revoked", field="owner", kind=ticket.kind, name=ticket.name)
     store.check_live_bytes(len(command.data) - len(ticket.data), "data")
-    with store.tickets.edit(ticket):
+    with store.locks.tickets.edit(ticket):
         ticket.data = command.data
     emit(store, "proclaimed", ticket)
 
@@ -200,10 +205,10 @@ def force_release(store: Store, command: ForceRelease) -> Done:
     if not holders:
         raise Rejection("not_held.lock", field="name", kind=command.kind, name=command.name)
     for ticket in holders:
-        if ticket.number in store.tickets.records:
+        if ticket.number in store.locks.tickets.records:
             until = now.elapsed + BREAK_RETENTION_MS
             broken = ForcedRelease(now.stamp, command.principal, command.reason, ticket.owner, ticket.fence, until)
-            record_break(store, store.primitives.records[address], broken)
+            record_break(store, store.locks.primitives.records[address], broken)
             if command.is_immediate or not is_fully_granted(store, ticket.first):
                 remove_ticket(store, ticket, "broken", command.reason)
             else:
@@ -212,15 +217,15 @@ def force_release(store: Store, command: ForceRelease) -> Done:
 
 
 def _revoke(store: Store, ticket: LockTicket) -> None:
-    with store.tickets.edit(ticket):
+    with store.locks.tickets.edit(ticket):
         ticket.is_revoked = True
-    if ticket.lease in store.client_sessions.records:
+    if ticket.lease in store.leases.client_sessions.records:
         store.output.changed_clients.append(ticket.lease)
 
 
 def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
     address, party = (command.kind, command.namespace, command.name), (command.lease, command.owner)
-    ticket = find_holder(store, address, command.fence, store.lock_index.parties.get(party, []))
+    ticket = find_holder(store, address, command.fence, store.locks.index.parties.get(party, []))
     if ticket is not None and ticket.party == party:
         return ticket
     raise Rejection("not_held.owner", field="fence", kind=command.kind, name=command.name, fence=command.fence)
@@ -229,7 +234,7 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
 def _find_ticket(store: Store, command: Acquire | Withdraw, name: str) -> LockTicket | None:
     key = command.key if command.kind == "semaphore" else ""
     identity = (command.kind, command.namespace, name, command.lease, command.owner, key)
-    return store.tickets.records.get(store.lock_index.by_identity.get(identity, 0))
+    return store.locks.tickets.records.get(store.locks.index.by_identity.get(identity, 0))
 
 
 def time_out(store: Store, ticket: LockTicket) -> None:
@@ -242,13 +247,13 @@ def time_out(store: Store, ticket: LockTicket) -> None:
 
 def end_lock_delay(store: Store, primitive: Primitive) -> None:
     """Make a lock available again after the delay that follows the expiry of its holder's lease."""
-    with store.primitives.edit(primitive):
+    with store.locks.primitives.edit(primitive):
         primitive.delayed_until = 0
     close_if_idle(store, primitive)
 
 
 def record_break(store: Store, primitive: Primitive, broken: ForcedRelease | None = None) -> None:
     """Record the most recent forced release of a lock, or delete that record."""
-    with store.primitives.edit(primitive):
+    with store.locks.primitives.edit(primitive):
         primitive.broken = broken
     close_if_idle(store, primitive)

@@ -24,18 +24,18 @@ MAX_CLIENT_SESSIONS = 100_000
 
 
 def open_session(store: Store, command: OpenClientSession) -> None:
-    session = store.client_sessions.records.get(command.id)
+    session = store.leases.client_sessions.records.get(command.id)
     if session is not None and (session.state != "live" or _predates_recovery(store, session)):
         state = "expired" if session.state == "live" else session.state
         raise Rejection("session_closing", session=command.id, state=state)
     if session is None:
-        if len(store.client_sessions.records) >= MAX_CLIENT_SESSIONS:
+        if len(store.leases.client_sessions.records) >= MAX_CLIENT_SESSIONS:
             raise Rejection("too_many_sessions.client", limit=MAX_CLIENT_SESSIONS)
         session = record_from(command, ClientSession, opened_index=0, opened_elapsed=0, since=store.now.stamp)
-        store.client_sessions.put(session)
+        store.leases.client_sessions.put(session)
         _emit(store, "opened", session)
     # The client's locks and key-value entries rely on the current TTL, so reopening the session must not shorten it.
-    minimum_ttl_ms = session.ttl_ms if store.lease_in_use(session.id) else 0
+    minimum_ttl_ms = session.ttl_ms if store.leases.owns_anything(session.id) else 0
     _renew(store, session)
     session.ttl_ms, session.renew_ms = max(command.ttl_ms, minimum_ttl_ms), command.renew_ms
 
@@ -47,7 +47,7 @@ def renew_sessions(store: Store, command: RenewClientSessions) -> None:
 
 
 def _renew(store: Store, session: ClientSession) -> None:
-    store.client_sessions.touch(session.id)
+    store.leases.client_sessions.touch(session.id)
     session.opened_index, session.opened_elapsed = store.now.index, store.now.elapsed
     session.silent_at, session.left_ms = None, 0
     store.output.changed_clients.append(session.id)
@@ -55,7 +55,7 @@ def _renew(store: Store, session: ClientSession) -> None:
 
 def renewable(store: Store, name: str) -> ClientSession | None:
     """Return a session if a keepalive may renew it."""
-    session = store.client_sessions.records.get(name)
+    session = store.leases.client_sessions.records.get(name)
     if session is None or session.state != "live" or _predates_recovery(store, session) or is_replaced(store):
         return None
     return session
@@ -68,8 +68,12 @@ def _predates_recovery(store: Store, session: ClientSession) -> bool:
 
 def close_session(store: Store, command: CloseClientSession) -> None:
     """Close a session. Closing an unknown session succeeds."""
-    session = store.client_sessions.records.get(command.id)
-    if session is not None and session.state == "live" and not (command.only_idle and store.lease_in_use(session.id)):
+    session = store.leases.client_sessions.records.get(command.id)
+    if (
+        session is not None
+        and session.state == "live"
+        and not (command.only_idle and store.leases.owns_anything(session.id))
+    ):
         _end(store, session, "closed")
 
 
@@ -80,47 +84,47 @@ def expire(store: Store, expiry: Expiry) -> None:
             _end(store, session, "expired")
     for silence in expiry.silent:
         if (session := _find_unchanged(store, silence.session)) is not None:
-            store.client_sessions.touch(session.id)
+            store.leases.client_sessions.touch(session.id)
             session.silent_at, session.left_ms = store.now.elapsed, silence.left_ms
             store.output.changed_clients.append(session.id)
     for number in expiry.revoked:
-        if (ticket := store.tickets.records.get(number)) is not None and ticket.is_revoked:
+        if (ticket := store.locks.tickets.records.get(number)) is not None and ticket.is_revoked:
             remove_ticket(store, ticket, "released")
 
 
 def _find_unchanged(store: Store, reference: SessionRef) -> ClientSession | None:
     """Return a session, unless it has been closed, opened again or renewed in the log since the leader decided."""
-    session = store.client_sessions.records.get(reference.id)
+    session = store.leases.client_sessions.records.get(reference.id)
     is_unchanged = session is not None and session.state == "live" and session.opened_index == reference.opened_index
     return session if is_unchanged else None
 
 
 def _end(store: Store, session: ClientSession, state: SessionState) -> None:
-    store.client_sessions.touch(session.id)
+    store.leases.client_sessions.touch(session.id)
     store.output.changed_clients.append(session.id)
     session.state = state
     _emit(store, state, session)
-    store.orphan(session.id)
-    store.drop_session_if_drained(session.id)
+    store.leases.orphan(session.id)
+    store.leases.drop_session_if_drained(session.id)
 
 
 def release_attempt_locks(store: Store, lease: str) -> None:
     """Release the locks of a finished task attempt, and queue its barrier arrivals for removal."""
-    for number in list(store.lock_index.by_lease.get(lease, ())):
-        ticket = store.tickets.records.get(number)
+    for number in list(store.leases.requests.get(lease, ())):
+        ticket = store.locks.tickets.records.get(number)
         if ticket is not None:
             remove_ticket(store, ticket, "released")
-        elif number in store.arrivals.records:
-            store.lock_index.orphans.include(number, True)
+        elif number in store.barriers.arrivals.records:
+            store.leases.orphan_request(number)
 
 
 def remove_orphan(store: Store, number: int) -> None:
     """Remove a lock holder, lock waiter or barrier arrival whose lease has ended."""
-    if number in store.arrivals.records:
-        remove_party(store, store.arrivals.records[number])
+    if number in store.barriers.arrivals.records:
+        remove_party(store, store.barriers.arrivals.records[number])
         return
-    ticket = store.tickets.records[number]
-    session = store.client_sessions.records.get(ticket.lease)
+    ticket = store.locks.tickets.records[number]
+    session = store.leases.client_sessions.records.get(ticket.lease)
     remove_ticket(store, ticket, "released" if session is not None and session.state == "closed" else "lost")
 
 

@@ -31,11 +31,11 @@ def open_vote(store: Store, command: OpenVote) -> Done:
         raise Rejection("malformed.duplicate_voters", field="voters")
     if vote.quorum > total:
         raise Rejection("malformed.quorum", field="quorum", quorum=vote.quorum, total=total)
-    if len(store.votes.records) >= MAX_VOTES:
+    if len(store.barriers.votes.records) >= MAX_VOTES:
         raise Rejection("too_many_votes", limit=MAX_VOTES)
     store.check_live_bytes(vote.size, "value")
     vote.number = store.next_ticket()
-    store.votes.put(vote)
+    store.barriers.votes.put(vote)
     return result_of(vote)
 
 
@@ -51,7 +51,7 @@ def cast(store: Store, command: CastVote) -> Done:
         raise Rejection("already_voted", field="choice", voter=voter.name, choice=before)
     if vote.state != OPEN:
         raise Rejection("decided.vote", field="name", name=vote.name, state=vote.state)
-    store.votes.touch(vote.number)
+    store.barriers.votes.touch(vote.number)
     vote.cast = {**vote.cast, voter.name: command.choice}
     if voter.may_veto and command.choice == "no":
         _decide(store, vote, "rejected", coded("vote.vetoed", voter=voter.name))
@@ -81,7 +81,7 @@ def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
 
 
 def _decide(store: Store, vote: VoteRecord, decision: VoteDecision, detail: Message) -> None:
-    with store.votes.edit(vote):
+    with store.barriers.votes.edit(vote):
         vote.state, vote.detail, vote.until = decision, detail, store.now.elapsed + vote.retention_ms
     emit_outcome(store, vote, len(vote.cast), len(vote.voters))
 
@@ -91,11 +91,11 @@ def on_timer(store: Store, vote: VoteRecord) -> None:
     if vote.state == OPEN:
         _decide_if_clear(store, vote, is_over=True)
     else:
-        store.votes.drop(vote.number)
+        store.barriers.votes.drop(vote.number)
 
 
 def find_vote(store: Store, namespace: str, name: str) -> VoteRecord | None:
-    return store.votes.records.get(store.barrier_index.current.get(("vote", namespace, name), 0))
+    return store.barriers.votes.records.get(store.barriers.index.current.get(("vote", namespace, name), 0))
 
 
 def _existing(store: Store, command: CastVote | CloseVote) -> VoteRecord:

@@ -30,36 +30,36 @@ A ring uses the `priority` field for each member's position, so priority inherit
 
 def next_grantable(store: Store, address: Address) -> LockTicket | None:
     """Return the waiter that can be granted the lock now, or None."""
-    waiters = store.lock_index.waiters.get(address)
-    if waiters is None or (primitive := store.primitives.records[address]).delayed_until:
+    waiters = store.locks.index.waiters.get(address)
+    if waiters is None or (primitive := store.locks.primitives.records[address]).delayed_until:
         return None
     position = waiters.bisect_left((1 - primitive.ring_position, 0)) % len(waiters) if primitive.kind == RING else 0
-    ticket = store.tickets.records[waiters[position][1]]
+    ticket = store.locks.tickets.records[waiters[position][1]]
     return ticket if _fits(store, primitive, ticket.share) else None
 
 
 def is_free_for(store: Store, address: Address, share: int, priority: int) -> bool:
     """Return whether a new request would be granted without waiting."""
-    primitive, waiters = store.primitives.records.get(address), store.lock_index.waiters.get(address)
-    if primitive is None or not store.lock_index.is_in_use(address):
+    primitive, waiters = store.locks.primitives.records.get(address), store.locks.index.waiters.get(address)
+    if primitive is None or not store.locks.index.is_in_use(address):
         return primitive is None or not primitive.delayed_until
     is_first = waiters is None or (primitive.kind != RING and -priority < waiters.head[0][0])
     return is_first and not primitive.delayed_until and _fits(store, primitive, share)
 
 
 def _fits(store: Store, primitive: Primitive, share: int) -> bool:
-    return store.lock_index.taken.get(primitive.address, 0) + (share or primitive.limit) <= primitive.limit
+    return store.locks.index.taken.get(primitive.address, 0) + (share or primitive.limit) <= primitive.limit
 
 
 def holders_of(store: Store, address: Address, limit: int | None = None) -> list[LockTicket]:
     """Return up to `limit` holders of a lock, oldest request first."""
-    return [store.tickets.records[number] for number in store.lock_index.holders.get(address, [])[:limit]]
+    return [store.locks.tickets.records[number] for number in store.locks.index.holders.get(address, [])[:limit]]
 
 
 def tickets_of(store: Store, request: int) -> list[LockTicket]:
     """Return the records of the locks that a request still holds or waits for, in acquisition order."""
-    tickets = store.tickets.records
-    return [tickets[number] for number in store.lock_index.by_request.get(request, (request,)) if number in tickets]
+    tickets = store.locks.tickets.records
+    return [tickets[number] for number in store.locks.index.by_request.get(request, (request,)) if number in tickets]
 
 
 def is_fully_granted(store: Store, request: int) -> bool:
@@ -74,8 +74,8 @@ def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) 
     `numbers` lists the lock records of the expected owner. It is used to speed up the search.
     """
     # A lock may have many holders and an owner many locks, but rarely both. Search the shorter list.
-    for number in min(store.lock_index.holders.get(address, []), numbers, key=len):
-        ticket = store.tickets.records.get(number)
+    for number in min(store.locks.index.holders.get(address, []), numbers, key=len):
+        ticket = store.locks.tickets.records.get(number)
         if ticket is not None and ticket.fence == fence and fence and ticket.address == address:
             return ticket
     return None
@@ -83,7 +83,7 @@ def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) 
 
 def enqueue(store: Store, ticket: LockTicket) -> None:
     """Add a validated lock request to the wait queue, and grant the lock immediately if possible."""
-    store.tickets.put(ticket)
+    store.locks.tickets.put(ticket)
     if next_grantable(store, ticket.address) is ticket:
         grant(store, ticket)
     else:
@@ -94,13 +94,13 @@ def enqueue(store: Store, ticket: LockTicket) -> None:
 
 def grant(store: Store, ticket: LockTicket) -> None:
     store.now.fence += 1
-    with store.tickets.edit(ticket):
+    with store.locks.tickets.edit(ticket):
         ticket.fence = store.now.fence
         if ticket.hold_ms:
             ticket.until = store.now.elapsed + ticket.hold_ms
     if ticket.kind == RING:
-        store.primitives.touch(ticket.address)
-        store.primitives.records[ticket.address].ring_position = ticket.priority
+        store.locks.primitives.touch(ticket.address)
+        store.locks.primitives.records[ticket.address].ring_position = ticket.priority
     refresh(store, ticket.address)
     emit(store, "granted", ticket)
     if ticket.remaining:
@@ -117,7 +117,7 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
     """Request the next lock of a multi-lock request while keeping those already granted."""
     name, remaining = ticket.remaining[0], ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
-    if store.lock_index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
+    if store.locks.index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
         remove_ticket(store, ticket, "abandoned", coded("lock.other_request", name=name))
         return
     if not is_free_for(store, address, ticket.share, ticket.priority):
@@ -125,7 +125,7 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
         if cycle:
             remove_ticket(store, ticket, "deadlock", cycle)
             return
-    open_primitive(store, address, store.primitives.records[ticket.address].limit)
+    open_primitive(store, address, store.locks.primitives.records[ticket.address].limit)
     number = store.next_ticket()
     enqueue(store, replace(ticket, number=number, name=name, remaining=remaining, fence=0, keys=list(ticket.keys)))
 
@@ -135,11 +135,11 @@ def open_primitive(store: Store, address: Address, limit: int) -> None:
 
     The first request for an unused name sets the number of permits.
     """
-    primitive = store.primitives.records.get(address)
+    primitive = store.locks.primitives.records.get(address)
     if primitive is None:
-        store.primitives.put(Primitive(*address, limit))
-    elif not store.lock_index.is_in_use(address):
-        store.primitives.touch(address)
+        store.locks.primitives.put(Primitive(*address, limit))
+    elif not store.locks.index.is_in_use(address):
+        store.locks.primitives.touch(address)
         primitive.limit = limit
 
 
@@ -158,21 +158,21 @@ def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: Detail = 
             _remove_one(store, other, "released" if other.fence else kind, detail)
     elif siblings and siblings[-1].remaining:
         # Without this, the request would look as if it were still waiting for the lock that it has released.
-        with store.tickets.edit(siblings[-1]):
+        with store.locks.tickets.edit(siblings[-1]):
             siblings[-1].remaining = ()
 
 
 def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> None:
-    store.tickets.drop(ticket.number)
-    primitive = store.primitives.records[ticket.address]
+    store.locks.tickets.drop(ticket.number)
+    primitive = store.locks.primitives.records[ticket.address]
     if ticket.is_revoked and kind == "released":
         kind, detail = "broken", "" if primitive.broken is None else primitive.broken.reason
     emit(store, kind, ticket, detail)
     if ticket.fence and ticket.delay_ms and kind == "lost":
-        with store.primitives.edit(primitive):
+        with store.locks.primitives.edit(primitive):
             primitive.delayed_until = max(primitive.delayed_until, store.now.elapsed + ticket.delay_ms)
     close_if_idle(store, primitive)
-    store.drop_session_if_drained(ticket.lease)
+    store.leases.drop_session_if_drained(ticket.lease)
 
 
 def close_if_idle(store: Store, primitive: Primitive) -> None:
@@ -181,14 +181,14 @@ def close_if_idle(store: Store, primitive: Primitive) -> None:
     The record is in use while the lock has holders or waiters, is temporarily unavailable because a holder lost its
     lease, or has an audit record of a forced release.
     """
-    if not (store.lock_index.is_in_use(primitive.address) or primitive.delayed_until or primitive.broken):
-        store.primitives.drop(primitive.address)
+    if not (store.locks.index.is_in_use(primitive.address) or primitive.delayed_until or primitive.broken):
+        store.locks.primitives.drop(primitive.address)
     refresh(store, primitive.address)
 
 
 def refresh(store: Store, address: Address) -> None:
     """Recheck whether a waiter can acquire the lock now. Call this after changing the lock or its wait queue."""
-    store.lock_index.grantable.include(address, next_grantable(store, address))
+    store.locks.index.grantable.include(address, next_grantable(store, address))
 
 
 def describe_deadlock(store: Store, party: Party, address: Address, taken: Sequence[Address] = ()) -> str:
@@ -198,11 +198,11 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
     Return "" if there would be none. `taken` lists the locks that the request acquires before it starts to wait.
     The description is visible in the namespace of `address`, so it omits the waits in other namespaces.
     """
-    if party not in store.lock_index.parties and not taken:
+    if party not in store.locks.index.parties and not taken:
         return ""  # A party that holds nothing cannot be part of a cycle.
 
     def waits_of(other: Party) -> list[WaitEdge[Party]]:
-        tickets = [store.tickets.records[number] for number in store.lock_index.parties.get(other, ())]
+        tickets = [store.locks.tickets.records[number] for number in store.locks.index.parties.get(other, ())]
         return [wait_at(ticket.address) for ticket in tickets if not ticket.fence]
 
     def wait_at(other: Address) -> WaitEdge[Party]:
@@ -232,13 +232,13 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
     boosted, left = [ticket], MAX_INHERITANCE_VISITS
     for current in boosted:  # Breadth-first search: the list grows during iteration.
         for holder in holders_of(store, current.address, MAX_INHERITANCE_VISITS):
-            for number in list(store.lock_index.parties[holder.party]):
+            for number in list(store.locks.index.parties[holder.party]):
                 if not left:
                     return
                 left -= 1
-                other = store.tickets.records[number]
+                other = store.locks.tickets.records[number]
                 if not other.fence and other.priority < ticket.priority and other.kind != RING:
-                    with store.tickets.edit(other):
+                    with store.locks.tickets.edit(other):
                         other.priority = ticket.priority
                     refresh(store, other.address)
                     boosted.append(other)
@@ -247,9 +247,9 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
 def inherited_priority(store: Store, party: Party) -> int:
     """Return the highest priority among the waiters for locks that `party` holds."""
     highest = MIN_PRIORITY
-    for number in store.lock_index.parties.get(party, ())[:MAX_INHERITANCE_VISITS]:
-        ticket = store.tickets.records[number]
-        if ticket.fence and ticket.kind != RING and (waiters := store.lock_index.waiters.get(ticket.address)):
+    for number in store.locks.index.parties.get(party, ())[:MAX_INHERITANCE_VISITS]:
+        ticket = store.locks.tickets.records[number]
+        if ticket.fence and ticket.kind != RING and (waiters := store.locks.index.waiters.get(ticket.address)):
             highest = max(highest, -waiters.head[0][0])
     return highest
 

@@ -21,8 +21,9 @@ from quorate.consensus.fsm.records.sort_keys import seq_in, start_key
 from quorate.consensus.fsm.records.sorted_index import Counts
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses
 from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, Pool, pool_of
+from quorate.consensus.fsm.store.changes import RESOURCES_SCOPE, Scope
 from quorate.consensus.fsm.store.ready_queue import ClassSelection, SchedulingClass
-from quorate.consensus.fsm.store.store import READY, RESOURCES_SCOPE, Scope, Store
+from quorate.consensus.fsm.store.store import READY, Store
 from quorate.consensus.fsm.store.versions import handler_rollout
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
 from quorate.scheduling.model.task import NewTask, Task
@@ -117,7 +118,7 @@ class ClaimableTasks:
         store, statuses = self._store, self._statuses
         added, removed = store.ready.added, store.ready.removed
         self.has_news = False
-        if not (added or removed or store.changed_scopes):
+        if not (added or removed or store.changes.obstacles):
             return
         self._changed_pools.clear()
         for key, task_class in removed.items():
@@ -128,9 +129,9 @@ class ClaimableTasks:
                 status.code.add(key)
         for task_class in dict.fromkeys([*removed.values(), *added.values()]):
             self._resize(task_class)
-        for task_class in self._list_classes_in(store.changed_code):
+        for task_class in self._list_classes_in(store.changes.code):
             statuses[task_class].code = self._begin_code_checks(task_class)
-        for task_class in self._list_classes_in(store.changed_scopes):
+        for task_class in self._list_classes_in(store.changes.obstacles):
             self._evaluate(task_class)
         self.has_news |= not self._changed_pools.isdisjoint(self.counts)
         self._forget_changes()
@@ -184,9 +185,8 @@ class ClaimableTasks:
         return breakers.is_probe(self._store, running)
 
     def _forget_changes(self) -> None:
-        store = self._store
-        for changes in (store.ready.added, store.ready.removed, store.changed_scopes, store.changed_code):
-            changes.clear()
+        self._store.ready.forget_changes()
+        self._store.changes.clear()
 
     def _list_classes_in(self, scopes: Iterable[Scope]) -> Iterable[SchedulingClass]:
         return {task_class: None for scope in scopes for task_class in self._by_scope.get(scope, ())}

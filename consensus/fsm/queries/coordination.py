@@ -19,10 +19,10 @@ from quorate.consensus.fsm.store.store import Store
 class CoordinationQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.sessions, self.votes = store.client_sessions.records, store.votes.records
-        self.primitives, self.tickets = store.primitives.records, store.tickets.records
-        self.generations = store.generations.records
-        self.ticket_counts = store.lock_index.ticket_counts
+        self.sessions, self.votes = store.leases.client_sessions.records, store.barriers.votes.records
+        self.primitives, self.tickets = store.locks.primitives.records, store.locks.tickets.records
+        self.generations = store.barriers.generations.records
+        self.ticket_counts = store.locks.index.ticket_counts
         self.renewable_session = partial(sessions.renewable, store)
         self.holders = partial(wait_queues.holders_of, store)
         self.tickets_of = partial(wait_queues.tickets_of, store)
@@ -42,18 +42,20 @@ class CoordinationQueries:
 
     def revoked_from(self, session: str) -> list[LockTicket]:
         """Return the records of the locks that an operator has revoked and that the session has yet to release."""
-        return [self._store.tickets.records[number] for number in self._store.lock_index.revoked.get(session, ())]
+        return [
+            self._store.locks.tickets.records[number] for number in self._store.locks.index.revoked.get(session, ())
+        ]
 
     def waiting(self, address: Address, limit: int) -> list[LockTicket]:
         """Return up to `limit` waiters in queue order."""
-        return [self.tickets[number] for _, number in islice(self._store.lock_index.waiters.get(address, ()), limit)]
+        return [self.tickets[number] for _, number in islice(self._store.locks.index.waiters.get(address, ()), limit)]
 
     def waiting_count(self, address: Address) -> int:
-        return len(self._store.lock_index.waiters.get(address, ()))
+        return len(self._store.locks.index.waiters.get(address, ()))
 
     def held_by(self, session: str, limit: int) -> list[LockTicket]:
         """Return up to `limit` records of the locks that a session holds or waits for, oldest first."""
-        numbers = self._store.lock_index.by_lease.get(session, ())
+        numbers = self._store.leases.requests.get(session, ())
         return list(islice((self.tickets[number] for number in numbers if number in self.tickets), limit))
 
     def addresses(self, kind: str, namespace: str | None, prefix: str, after: tuple[str, str]) -> Iterator[Address]:
@@ -62,7 +64,7 @@ class CoordinationQueries:
         Only names that start with `prefix` and sort after the namespace and name `after` are included. If `namespace`
         is None, all namespaces are included.
         """
-        index = self._store.barrier_index if kind in ("barrier", "vote") else self._store.lock_index
+        index = self._store.barriers.index if kind in ("barrier", "vote") else self._store.locks.index
         start = (kind, after[0] if namespace is None else namespace, max(prefix, after[1] + "\0"))
         while (found := next(index.addresses.irange(start, None), None)) is not None:
             if found[0] != kind or namespace not in (None, found[1]):
@@ -75,15 +77,15 @@ class CoordinationQueries:
 
     def arrivals(self, number: int, limit: int) -> list[BarrierArrival]:
         """Return the first `limit` participants that arrived in the barrier generation (round) `number`."""
-        members = self._store.barrier_index.members.get(number, [])
-        return [self._store.arrivals.records[arrival] for arrival in members[:limit]]
+        members = self._store.barriers.index.members.get(number, [])
+        return [self._store.barriers.arrivals.records[arrival] for arrival in members[:limit]]
 
     def ticket_count_of(self, session: str) -> int:
         """Return the number of locks that a session holds or waits for, excluding barrier arrivals."""
-        arrivals = self._store.barrier_index.count_by_lease.get(session, 0)
-        return len(self._store.lock_index.by_lease.get(session, ())) - arrivals
+        arrivals = self._store.barriers.index.count_by_lease.get(session, 0)
+        return len(self._store.leases.requests.get(session, ())) - arrivals
 
     def ahead_of(self, ticket: LockTicket) -> int:
         """Return the number of waiters ahead of this one in the lock's wait queue."""
-        waiters = self._store.lock_index.waiters.get(ticket.address)
+        waiters = self._store.locks.index.waiters.get(ticket.address)
         return 0 if waiters is None or ticket.fence else waiters.bisect_left(ticket.rank)

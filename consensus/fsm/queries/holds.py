@@ -43,7 +43,7 @@ class HoldQueries:
         return self._search(task.id, root, is_readable, MAX_EXAMINED)
 
     def blocked_schedules(self, is_readable: IsReadable) -> Iterator[BlockedSchedule]:
-        for schedule in self._store.schedules.records.values() if self._store.held_by_root else ():
+        for schedule in self._store.schedules.records.values() if self._store.held.by_root else ():
             blocked = self.find_blocked(schedule, is_readable)
             if blocked is not None:
                 yield blocked
@@ -54,7 +54,7 @@ class HoldQueries:
         if not is_readable(schedule.namespace) or not _waits_for_runs(schedule, len(runs)):
             return None
         for run in runs:
-            if run in store.held_by_root.get(run, ()):
+            if run in store.held.by_root.get(run, ()):
                 return BlockedSchedule(schedule, run, store.tasks.records[run])
             for held in self._search(run, run, is_readable, MAX_EXAMINED_PER_RUN):
                 return BlockedSchedule(schedule, run, held)
@@ -62,10 +62,10 @@ class HoldQueries:
 
     def _search(self, ancestor: TaskId, root: TaskId, is_readable: IsReadable, limit: int) -> Iterator[Task]:
         store = self._store
-        if ancestor not in store.workflows.records and ancestor not in store.abandoned.records:
+        if ancestor not in store.workflows.journals.records and ancestor not in store.workflows.abandoned.records:
             return
         awaited: dict[TaskId, set[TaskId]] = {}
-        for held in islice(store.held_by_root.get(root, ()), limit):
+        for held in islice(store.held.by_root.get(root, ()), limit):
             task = store.tasks.records[held]
             if is_readable(task.namespace) and ancestor in self._waiting_ancestors(held, awaited):
                 yield task
@@ -78,7 +78,7 @@ class HoldQueries:
             if parent is None:
                 return
             if parent not in awaited:
-                records = (store.workflows.records.get(parent), store.abandoned.records.get(parent))
+                records = (store.workflows.journals.records.get(parent), store.workflows.abandoned.records.get(parent))
                 awaited[parent] = {child for record in records if record is not None for child in record.children}
             if task not in awaited[parent]:
                 return
@@ -87,7 +87,7 @@ class HoldQueries:
 
     def _parent_of(self, task: TaskId) -> TaskId | None:
         """Return the parent of an unfinished task, or of an ended workflow whose children have not stopped."""
-        live, abandoned = self._store.tasks.records.get(task), self._store.abandoned.records.get(task)
+        live, abandoned = self._store.tasks.records.get(task), self._store.workflows.abandoned.records.get(task)
         if live is not None:
             return None if live.lineage is None else live.lineage.parent
         return None if abandoned is None or abandoned.call is None else abandoned.call[0]

@@ -20,6 +20,6 @@ class KvQueries:
 
     def values(self, namespace: str, prefix: str, after: str, limit: int) -> list[KvRecord]:
         """Return up to `limit` entries whose keys start with `prefix` and sort after `after`, in key order."""
-        keys = self._store.value_index.keys.get(namespace, SortedIndex()).irange(max(prefix, after + "\0"), None)
+        keys = self._store.values.keys.get(namespace, SortedIndex()).irange(max(prefix, after + "\0"), None)
         found = islice(takewhile(lambda key: key.startswith(prefix), keys), limit)
         return [self._store.values.records[namespace, key] for key in found]

@@ -107,7 +107,7 @@ class ArgumentRouter:
         sessions = store.sessions.records
         if route is not None:
             return {peer: sessions[peer] for peer in route}
-        if task.current_handler not in store.rollouts.records and task.id not in store.workflows.records:
+        if task.current_handler not in store.rollouts.records and task.id not in store.workflows.journals.records:
             return sessions
         if pinned := pinned_version(store, task):  # It is the same for all peers.
             handler = task.current_handler

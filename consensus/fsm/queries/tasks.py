@@ -86,7 +86,7 @@ class QueueQueries:
         store = self._store
         oldest: dict[QueueAddress, Task] = {}
         heads = (store.by_seq[seq] for seq, _ in store.ready.class_heads())
-        earliest = (store.tasks.records[task] for task in islice(store.seqs.above(0), OLDEST_SCAN))
+        earliest = (store.tasks.records[task] for task in islice(store.tasks.records.seqs.above(0), OLDEST_SCAN))
         for task in chain(heads, earliest):
             if task.state is State.READY:
                 known = oldest.setdefault((task.namespace, task.queue), task)
@@ -297,7 +297,9 @@ def select_newest(
     """Return up to `limit` matching tasks with `seq < below`, newest first, scanning at most `scan` tasks."""
     chosen: list[Task] = []
     for scanned, task in enumerate(_candidates(store, task_filter, below), start=1):
-        is_match = task_filter.matches(task) and task_filter.matches_wait(task, store.workflows.records.get(task.id))
+        is_match = task_filter.matches(task) and task_filter.matches_wait(
+            task, store.workflows.journals.records.get(task.id)
+        )
         if is_match and (task_filter.reason is None or task_filter.reason == reason_of(store, task)):
             chosen.append(task)
         if len(chosen) == limit or scanned == scan:
@@ -307,11 +309,11 @@ def select_newest(
 
 def _candidates(store: Store, task_filter: TaskFilter, below: int) -> Iterator[Task]:
     if task_filter.parent is not None:
-        seqs = store.children.get(task_filter.parent)
+        seqs = store.graph.children.get(task_filter.parent)
     elif task_filter.root is not None:
-        seqs = store.descendants.get(task_filter.root)
+        seqs = store.graph.descendants.get(task_filter.root)
     else:
-        return map(store.tasks.records.__getitem__, store.seqs.below(below))
+        return map(store.tasks.records.__getitem__, store.tasks.records.seqs.below(below))
     return map(store.by_seq.__getitem__, () if seqs is None else seqs.irange(None, below - 1, reverse=True))
 
 
@@ -337,7 +339,7 @@ PAGE_BYTES = 1024 * 1024
 class WorkflowQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.pending_updates = store.updates.records
+        self.pending_updates = store.workflows.updates.records
         self.find_pending_update = partial(updates.find_pending, store)
         self.find_pending_start = partial(updates.find_pending_start, store)
         self.find_receiver = partial(find_receiver, store, ending=NO_TASK)
@@ -347,12 +349,12 @@ class WorkflowQueries:
 
         The state of an ended workflow is in its archive, and a summary is in its `TaskRuntime`.
         """
-        return self._store.workflows.records.get(task)
+        return self._store.workflows.journals.records.get(task)
 
     def is_workflow(self, task: Task) -> bool:
         """Return whether a task, which may have ended, has had a journal or is declared as a workflow."""
         has_journal = task.runtime is not None and task.runtime.has_journal
-        return has_journal or task.id in self._store.workflows.records or self._store.is_workflow(task.handler)
+        return has_journal or task.id in self._store.workflows.journals.records or self._store.is_workflow(task.handler)
 
     def is_waiting(self, task: Task) -> bool:
         return is_waiting(task, self.get(task.id))

@@ -190,10 +190,10 @@ def _may_have_effects(island: ConflictSide) -> bool:
 
 def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
     """Return the current record of the task whose results conflict, or None if the task has been purged."""
-    if conflict.task in store.tasks.records or conflict.task in store.tombstones.records:
+    if conflict.task in store.tasks.records or conflict.task in store.history.tombstones.records:
         return store.find_task(conflict.task)
     task = unpack_task(conflict.record) if conflict.record else None
-    if task is None or is_purged(store, task.end_seq) or (task.key and (task.namespace, task.key) in store.keys):
+    if task is None or is_purged(store, task.end_seq) or (task.key and (task.namespace, task.key) in store.tasks.keys):
         return None
     return task
 
@@ -277,7 +277,7 @@ RESOLUTIONS: dict[str, tuple[Outcome, Callable[[Store, ConflictRecord], None]]] 
 
 
 def resolve(store: Store, command: ResolveConflict) -> Done:
-    conflict = store.conflicts.records.get(command.conflict)
+    conflict = store.reconciliation.conflicts.records.get(command.conflict)
     if conflict is None:
         raise Rejection("not_found.conflict", conflict=command.conflict)
     if conflict.phase in ("merging", "compensating"):
@@ -285,7 +285,7 @@ def resolve(store: Store, command: ResolveConflict) -> Done:
     outcome, apply_resolution = RESOLUTIONS[command.resolution]
     if conflict.phase != "settled":
         _check_resolution(store, conflict, command)
-        store.conflicts.touch(conflict.number)
+        store.reconciliation.conflicts.touch(conflict.number)
         conflict.by = command.principal
         apply_resolution(store, conflict)
     elif conflict.outcome != outcome:

@@ -49,7 +49,7 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
     task = _task_of(store, offline_result)
     if task is None:
         # Some tombstones hold only a result for dependents, without the task record.
-        is_new = offline_result.new is not None and offline_result.task not in store.tombstones.records
+        is_new = offline_result.new is not None and offline_result.task not in store.history.tombstones.records
         return TaskMatch(None, None if is_new else "gone")
     if offline_result.new is not None and task.id != offline_result.task and task.digest != offline_result.new.digest:
         return TaskMatch(task, "key_reused")
@@ -74,10 +74,10 @@ def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
 
     The task is looked up by ID first, and then by idempotency key.
     """
-    if offline_result.task in store.tasks.records or offline_result.task in store.tombstones.records:
+    if offline_result.task in store.tasks.records or offline_result.task in store.history.tombstones.records:
         return offline_result.task
     new = offline_result.new
-    return store.keys.get((new.namespace, new.key)) if new is not None and new.key else None
+    return store.tasks.keys.get((new.namespace, new.key)) if new is not None and new.key else None
 
 
 def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
@@ -121,7 +121,7 @@ DEFAULT_OPTIONS = PartitionOptions()
 
 def is_full(store: Store) -> bool:
     """Return whether unresolved conflicts alone fill the conflict table, so that no new conflict fits."""
-    index = store.conflict_index
+    index = store.reconciliation.index
     return open_count(store) >= CONFLICTS_MAX or (not index.settled.head and index.size >= CONFLICT_BYTES_MAX)
 
 
@@ -152,7 +152,7 @@ def create(
         phase="needs_intervention",
         principal="" if known is None else known.principal,
     )
-    store.conflicts.put(conflict)
+    store.reconciliation.conflicts.put(conflict)
     episode.conflicts += 1
     episodes.count_open_conflicts(store, episode, 1)
     return conflict
@@ -162,24 +162,24 @@ def set_phase(
     store: Store, conflict: ConflictRecord, phase: Phase, awaits: TaskId = NO_TASK, detail: Detail = ""
 ) -> None:
     """Move a conflict to another phase, optionally waiting for the task `awaits` to end."""
-    with store.conflicts.edit(conflict):
+    with store.reconciliation.conflicts.edit(conflict):
         conflict.phase, conflict.awaits, conflict.detail = phase, awaits, detail
 
 
 def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: Detail = "") -> None:
     """Record a conflict's outcome and discard the data that was retained to resolve it."""
-    with store.conflicts.edit(conflict):
+    with store.reconciliation.conflicts.edit(conflict):
         conflict.phase, conflict.awaits, conflict.detail = "settled", NO_TASK, detail
         conflict.outcome, conflict.settled_stamp = outcome, store.now.stamp
         conflict.until = store.now.elapsed + store.bounds.history_ms
         conflict.offline_result, conflict.record, conflict.options = None, b"", None
-    if (episode := store.reconciliations.records.get(conflict.episode)) is not None:
+    if (episode := store.reconciliation.episodes.records.get(conflict.episode)) is not None:
         episodes.count_open_conflicts(store, episode, -1)
 
 
 def update_cluster_side(store: Store, conflict: ConflictRecord, task: Task) -> None:
     """Update a conflict with the cluster's latest outcome of the task."""
-    with store.conflicts.edit(conflict):
+    with store.reconciliation.conflicts.edit(conflict):
         conflict.cluster, conflict.record = cluster_side(task), encode(task)
 
 
@@ -189,24 +189,27 @@ def record_ended_tasks(store: Store) -> None:
     Ended tasks are soon removed from the replicated state, but the record is needed until the conflict is resolved.
     """
     for task in store.output.ended:
-        for number in list(store.conflict_index.disputed.get(task.id, ())):
-            update_cluster_side(store, store.conflicts.records[number], task)
+        for number in list(store.reconciliation.index.disputed.get(task.id, ())):
+            update_cluster_side(store, store.reconciliation.conflicts.records[number], task)
 
 
 def next_expiry(store: Store, timer: tuple[int, int]) -> int:
     """Return the cluster monotonic time (ms) at which a settled conflict is deleted, or 0 if the table is too large."""
-    has_too_many = len(store.conflicts.records) > CONFLICTS_MAX or store.conflict_index.size > CONFLICT_BYTES_MAX
+    has_too_many = (
+        len(store.reconciliation.conflicts.records) > CONFLICTS_MAX
+        or store.reconciliation.index.size > CONFLICT_BYTES_MAX
+    )
     return 0 if has_too_many else timer[0]
 
 
 def expire(store: Store, timer: tuple[int, int]) -> None:
     """Delete a settled conflict. An early deletion is counted, because the conflict has the losing side's result."""
-    if store.conflicts.drop(timer[1]).until > store.now.elapsed:
+    if store.reconciliation.conflicts.drop(timer[1]).until > store.now.elapsed:
         store.now.conflicts_expired_early += 1
 
 
 def open_count(store: Store) -> int:
-    return len(store.conflicts.records) - len(store.conflict_index.settled)
+    return len(store.reconciliation.conflicts.records) - len(store.reconciliation.index.settled)
 
 
 def cluster_side(task: Task) -> ConflictSide:
@@ -227,7 +230,7 @@ def _island_side(offline: OfflineResult) -> ConflictSide:
 class ReconciliationQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._episodes, self._conflicts = store.reconciliations.records, store.conflicts.records
+        self._episodes, self._conflicts = store.reconciliation.episodes.records, store.reconciliation.conflicts.records
         self.episode, self.conflict = self._episodes.get, self._conflicts.get
 
     def latest_partition_ms(self, peer: str) -> int:
@@ -249,7 +252,7 @@ class ReconciliationQueries:
 
     def open_conflicts(self) -> Iterator[ConflictRecord]:
         """Iterate over the unresolved conflicts, oldest first."""
-        numbers = chain.from_iterable(self._store.conflict_index.disputed.values())
+        numbers = chain.from_iterable(self._store.reconciliation.index.disputed.values())
         return (self._conflicts[number] for number in sorted(numbers))
 
     @property

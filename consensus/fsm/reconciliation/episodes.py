@@ -15,14 +15,14 @@ MAX_EPISODES = 1_000
 
 def check_capacity(store: Store) -> None:
     """Reject an upload if the results of too many network partitions are still being reconciled."""
-    if len(store.reconciliations.records) - len(store.conflict_index.closed_episodes) >= MAX_EPISODES:
+    if len(store.reconciliation.episodes.records) - len(store.reconciliation.index.closed_episodes) >= MAX_EPISODES:
         raise Rejection("too_many_episodes", limit=MAX_EPISODES)
 
 
 def begin(store: Store, episode: PartitionEpisode) -> ReconciliationRecord:
     store.now.reconciled += 1
     record = ReconciliationRecord(episode, store.now.reconciled, store.now.stamp)
-    store.reconciliations.put(record)
+    store.reconciliation.episodes.put(record)
     return record
 
 
@@ -31,7 +31,7 @@ def count_open_conflicts(store: Store, record: ReconciliationRecord, change: int
 
     A closed record can be reopened, because a restarted peer may upload more results.
     """
-    with store.reconciliations.edit(record):
+    with store.reconciliation.episodes.edit(record):
         record.open += change
         record.settled_stamp = record.until = 0
         if record.uploaded_stamp and not record.open:
@@ -40,4 +40,4 @@ def count_open_conflicts(store: Store, record: ReconciliationRecord, change: int
 
 def next_expiry(store: Store, timer: tuple[int, ...]) -> int:
     """Return the cluster monotonic time (ms) at which a closed record is deleted, or 0 if there are too many."""
-    return 0 if len(store.reconciliations.records) > MAX_EPISODES else timer[0]
+    return 0 if len(store.reconciliation.episodes.records) > MAX_EPISODES else timer[0]

@@ -22,7 +22,7 @@ from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Re
 
 
 def reconcile(store: Store, command: Reconcile) -> Done:
-    episode = store.reconciliations.records.get((command.episode.peer, command.episode.started_ms))
+    episode = store.reconciliation.episodes.records.get((command.episode.peer, command.episode.started_ms))
     uploaded = 0 if episode is None else episode.uploaded
     if command.first > uploaded:
         raise Rejection("gap", field="first", first=command.first, received=uploaded)
@@ -37,7 +37,7 @@ def reconcile(store: Store, command: Reconcile) -> Done:
         _check_admissible(store, command, fresh[0])
     episode = episode or episodes.begin(store, command.episode)
     outcomes = ["duplicate"] * (len(command.results) - len(fresh))
-    store.reconciliations.touch(episode.key)
+    store.reconciliation.episodes.touch(episode.key)
     for offline_result in fresh:
         if episode.uploaded > uploaded and rejection_of(_check_admissible, store, command, offline_result):
             return Done(outcomes)

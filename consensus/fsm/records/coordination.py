@@ -151,7 +151,7 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
 
 
 class LockIndex:
-    """In-memory index of locks, their holders and waiters, and client sessions. It is rebuilt on restore."""
+    """In-memory index of locks and their holders and waiters. It is rebuilt on restore."""
 
     def __init__(self) -> None:
         self.holders: Groups[Address, int] = Groups()
@@ -164,8 +164,6 @@ class LockIndex:
         self.by_identity: Lookup[TicketKey, int] = Lookup()
         self.parties: Groups[Party, int] = Groups()
         """For each lock owner, the numbers of its `LockTicket` records."""
-        self.by_lease: Groups[str, int] = Groups()
-        """Maps each client session or task attempt to the IDs of its lock records and barrier arrivals."""
         self.revoked: Groups[str, int] = Groups()
         """Maps each client session or task attempt to the IDs of its revoked lock records."""
         self.by_request: Groups[int, int] = Groups()
@@ -175,8 +173,6 @@ class LockIndex:
         self.lock_delays: SortedIndex[tuple[int, Address]] = SortedIndex()
         self.break_expiry: SortedIndex[tuple[int, Address]] = SortedIndex()
         """(expiry time, address) for each record of a forced release."""
-        self.orphans: SortedSet[int] = SortedSet()
-        """Lock holders, lock waiters and barrier arrivals whose lease has ended and that await removal."""
         self.ticket_counts: Counts[tuple[str, bool]] = Counts()
         """Number of holders and waiters, keyed by (kind of lock, True for holders or False for waiters)."""
         self.grantable: SortedSet[Address] = SortedSet()

@@ -1,8 +1,7 @@
-"""Key-value and checkpoint records, and their in-memory indexes, which are rebuilt on restore."""
+"""The records of key-value entries and checkpoints."""
 
 import msgspec
 
-from quorate.consensus.fsm.records.sorted_index import Groups, LargeGroups, SortedIndex, SortedSet
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, TaskId
 from quorate.scheduling.model.types import FencingToken, KvVersion
@@ -34,21 +33,6 @@ class KvRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=
     def size(self) -> int:
         """Bytes counted towards the storage limit. Always positive."""
         return len(self.key) + len(self.value) + 1
-
-
-class KvIndex:
-    """Sorted keys, expiry times and total size of the key-value entries."""
-
-    def __init__(self) -> None:
-        self.size = 0
-        self.keys: LargeGroups[str, str] = LargeGroups()
-        """The keys of each namespace."""
-        self.expiring: SortedIndex[tuple[int, ValueKey]] = SortedIndex()
-        """(expiry time, key) of each entry that has a TTL."""
-        self.by_lease: Groups[str, ValueKey] = Groups()
-        """The keys of the entries that each session or attempt owns."""
-        self.orphans: SortedSet[ValueKey] = SortedSet()
-        """Entries whose session has ended and that await deletion."""
 
 
 class TaskCheckpoints(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):

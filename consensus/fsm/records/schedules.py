@@ -4,6 +4,8 @@ Invariant: a schedule's record counts its past runs but does not list their task
 computed from the task table, so the list cannot become outdated.
 """
 
+from collections.abc import Mapping
+
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Groups, LargeGroups, Lookup, SortedIndex, SortedSet
@@ -85,7 +87,8 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
 class ScheduleIndex:
     """In-memory index of schedules, rebuilt on restore."""
 
-    def __init__(self) -> None:
+    def __init__(self, schedules: Mapping[Address, ScheduleRecord]) -> None:
+        self._schedules = schedules
         self.due: SortedIndex[tuple[int, Address]] = SortedIndex()
         """The time of the next occurrence of each active schedule."""
         self.releasable: SortedSet[Address] = SortedSet()
@@ -117,23 +120,23 @@ class ScheduleIndex:
         else:
             (self.stalled if schedule.problem else self.uncomputed).adjust(schedule.address, schedule, change)
 
-    def adjust_run(self, full_name: str, run: TaskId, schedules: dict[Address, ScheduleRecord], change: int) -> None:
+    def adjust_run(self, full_name: str, run: TaskId, change: int) -> None:
         """Add or remove one entry of `runs`. The schedule may have been deleted."""
         self.runs.adjust(full_name, run, change)
         self._update_retryable(full_name)
         namespace, _, name = full_name.partition("/")
-        schedule = schedules.get((namespace, name))
+        schedule = self._schedules.get((namespace, name))
         if schedule is not None and schedule.has_releasable_run:
             self.releasable.include(schedule.address, full_name not in self.runs)
 
-    def adjust_task(self, task: Task, schedules: dict[Address, ScheduleRecord], change: int) -> None:
+    def adjust_task(self, task: Task, change: int) -> None:
         """Add or remove an unfinished task that a schedule has created."""
         self.live.adjust(task.schedule, task.seq, change)
         if task.key_turn:
             self.retries.adjust(task.schedule, (task.key_turn, task.seq), change)
             self._update_retryable(task.schedule)
         else:
-            self.adjust_run(task.schedule, task.id, schedules, change)
+            self.adjust_run(task.schedule, task.id, change)
 
     def _update_retryable(self, full_name: str) -> None:
         self.retryable.include(full_name, full_name in self.retries and full_name not in self.runs)

@@ -4,13 +4,14 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from quorate.scheduling.model.journal import Ended, Hold
+from quorate.scheduling.model.journal import Ended, Hold, JournalEntry
 from quorate.scheduling.model.published import Moment
 from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, FencingToken, TaskError, TaskId
 
 InheritedFate = Literal["drop", "pass_on", "discard"]
 """What becomes of the signals for which a run was started, if it ends without reading them."""
+_decode_entries = msgspec.msgpack.Decoder(list[JournalEntry]).decode
 
 
 class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -117,6 +118,10 @@ class JournalChunk(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
     start: Count
     count: Count
     data: bytes
+
+    def decode(self) -> list[JournalEntry]:
+        array_header = b"\xdc" + self.count.to_bytes(2)  # It turns the concatenated values into one msgpack array.
+        return _decode_entries(array_header + self.data)
 
 
 class AbandonedChildren(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):

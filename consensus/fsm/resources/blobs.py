@@ -162,19 +162,22 @@ def next_release(is_failure: bool, store: Store, end_seq: int) -> int:
     """Return the cluster monotonic time at which a pool of the history next releases blobs."""
     if _is_over_budget(store, is_failure):
         return 0
-    return retention.deletion_time(store, store.history_blobs.records[end_seq].ended_age, is_failure)
+    return retention.deletion_time(store, store.history.blob_rows.records[end_seq].ended_age, is_failure)
 
 
 def release(is_failure: bool, store: Store, end_seq: int) -> None:
     """Release the blobs of the oldest row if it has expired. Otherwise expire a row of the largest namespace early."""
-    if retention.deletion_time(store, store.history_blobs.records[end_seq].ended_age, is_failure) <= store.now.elapsed:
-        store.history_blobs.drop(end_seq)
+    if (
+        retention.deletion_time(store, store.history.blob_rows.records[end_seq].ended_age, is_failure)
+        <= store.now.elapsed
+    ):
+        store.history.blob_rows.drop(end_seq)
         return
     pool = store.blob_index.pool_of(is_failure)
     largest = max(pool.by_namespace, key=lambda name: (pool.namespace_bytes.get(name, 0), -pool.by_namespace[name][0]))
-    record = store.history_blobs.drop(pool.by_namespace[largest][0])
+    record = store.history.blob_rows.drop(pool.by_namespace[largest][0])
     if retention.is_retained(store, record.rows[0]):
-        retention.report_early_expiry(store, store.history_shares.records[is_failure, largest], 1, "blob_bytes")
+        retention.report_early_expiry(store, store.history.shares.records[is_failure, largest], 1, "blob_bytes")
     for footprint in record.rows:
         retention.delete_rows(store, footprint)
     if record.rows[0].tasks:

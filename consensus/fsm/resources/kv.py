@@ -68,7 +68,7 @@ def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -
             new.task, new.principal = task, principal
             store.values.put(new)
             _emit(store, "put", new)
-            store.drop_session_if_drained("" if old is None else old.session)
+            store.leases.drop_session_if_drained("" if old is None else old.session)
         elif old is not None:
             delete(store, old, "deleted")
 
@@ -78,7 +78,7 @@ def _put(store: Store, change: PutValue) -> KvRecord:
     if size > limit:
         raise Rejection("value_too_large", field="value", key=key, namespace=namespace, size=size, limit=limit)
     if change.session:
-        store.check_alive(change.session)
+        store.leases.check_alive(change.session)
     until = store.age + change.ttl_ms if change.ttl_ms else 0
     return KvRecord(namespace, key, change.value, 0, 0, "", "", until, change.session)
 
@@ -86,7 +86,7 @@ def _put(store: Store, change: PutValue) -> KvRecord:
 def delete(store: Store, old: KvRecord, kind: str = "expired") -> None:
     """Delete an entry, by default because its TTL or session has ended."""
     _emit(store, kind, store.values.drop(old.address))
-    store.drop_session_if_drained(old.session)
+    store.leases.drop_session_if_drained(old.session)
 
 
 def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord:
@@ -123,9 +123,9 @@ def _check_limits(store: Store, changes: KvChanges) -> None:
         more_bytes += (0 if new is None else new.size) - (0 if old is None else old.size)
         more_keys[key[0]] = more_keys.get(key[0], 0) + (new is not None) - (old is not None)
     for namespace, more in sorted(more_keys.items()):
-        if more > 0 and len(store.value_index.keys.get(namespace, ())) + more > bounds.kv_keys:
+        if more > 0 and len(store.values.keys.get(namespace, ())) + more > bounds.kv_keys:
             raise Rejection("too_many_values", field="key", namespace=namespace, limit=bounds.kv_keys)
-    if more_bytes > 0 and store.value_index.size + more_bytes > bounds.kv_total_bytes:
+    if more_bytes > 0 and store.values.size_bytes + more_bytes > bounds.kv_total_bytes:
         raise Rejection("too_many_bytes.kv", field="value", size=more_bytes, limit=bounds.kv_total_bytes)
 
 

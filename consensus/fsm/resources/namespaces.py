@@ -77,7 +77,7 @@ def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_c
     _check_live_burst(namespace, count)
     throttled = store.throttle_index.held_back.get(name, 0)
     is_exempt = is_only_child and live and store.namespace_counts[name].workflows + throttled >= namespace.live
-    live += store.staging_index.namespaces.get(name, 0)
+    live += store.staging.index.namespaces.get(name, 0)
     if namespace.live and live + count > namespace.live and not is_exempt:
         raise Rejection("quota", field="namespace", namespace=name, live=live, count=count, limit=namespace.live)
     _check_rate_burst(namespace, count)

@@ -130,7 +130,7 @@ def pass_priority_to_children(store: Store, workflow: Task) -> None:
     parents, budget = [workflow], MAX_VISITS
     while parents and budget > 0:
         parent = parents.pop()
-        record = store.workflows.records.get(parent.id)
+        record = store.workflows.journals.records.get(parent.id)
         for child in filter(None, map(store.tasks.records.get, () if record is None else record.all_children)):
             budget -= 1
             if child.runtime is not None and child.runtime.inherits_priority:

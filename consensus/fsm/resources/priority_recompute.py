@@ -31,7 +31,7 @@ def recompute_priorities(store: Store) -> None:
     budget = MAX_VISITS
     while stack and budget > 0:
         task = store.tasks.records.get(stack.pop())
-        waiting = () if task is None else store.dependents.get(task.id, ())
+        waiting = () if task is None else store.graph.dependents.get(task.id, ())
         if task is None or not (waiting or task.runtime):
             continue
         budget -= 1 + len(waiting)

@@ -77,20 +77,22 @@ def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecor
 
 def find_data(store: Store, namespace: str) -> str:
     """Return a kind of data that the namespace holds, or "" if it has none outside the task history."""
-    if store.live_in(namespace) or namespace in store.staging_index.namespaces:
+    if store.live_in(namespace) or namespace in store.staging.index.namespaces:
         return "tasks"
-    if namespace in store.value_index.keys:
+    if namespace in store.values.keys:
         return "keys"
     if namespace in store.namespaces.records:
         return "settings"
     pauses = [name for kind, name in store.pauses.records if kind in ("namespace", "queue")]
-    ended = (tombstone.record for tombstone in store.tombstones.records.values() if tombstone.namespace == namespace)
+    ended = (
+        tombstone.record for tombstone in store.history.tombstones.records.values() if tombstone.namespace == namespace
+    )
     holders: dict[str, Iterable[str]] = {
         "schedules": (owner for owner, _ in store.schedules.records),
-        "locks": (owner for _, owner, _ in store.primitives.records),
-        "barriers": (generation.namespace for generation in store.generations.records.values()),
-        "votes": (vote.namespace for vote in store.votes.records.values()),
-        "conflicts": (conflict.namespace for conflict in store.conflicts.records.values()),
+        "locks": (owner for _, owner, _ in store.locks.primitives.records),
+        "barriers": (generation.namespace for generation in store.barriers.generations.records.values()),
+        "votes": (vote.namespace for vote in store.barriers.votes.records.values()),
+        "conflicts": (conflict.namespace for conflict in store.reconciliation.conflicts.records.values()),
         "pauses": (name.partition("/")[0] for name in pauses),
         "tasks": (task.namespace for task in ended if task is not None and is_retained(store, footprint_of(task))),
     }

@@ -17,10 +17,11 @@ from contextlib import suppress
 import msgspec
 
 from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart, TaskArchive
-from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals, retention
+from quorate.consensus.fsm.records.workflows import JournalChunk, WorkflowRecord
+from quorate.consensus.fsm.store import retention
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.store.workflows import CHUNK_BYTES
 from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.commands import FinishedDependency, Rejection, RestoreArchive
 from quorate.conversion.blobs import BlobId, find_blobs
@@ -70,22 +71,22 @@ def put(
 
 def find_recent(store: Store, name: str) -> ArchivedRecord | None:
     """Return the newest record with a name, if it is still in the replicated state."""
-    end_seqs = store.recent_names.get(name)
-    return store.recent_records.records[end_seqs[-1]].row if end_seqs else None
+    end_seqs = store.history.recent_names.get(name)
+    return store.history.recent_records.records[end_seqs[-1]].row if end_seqs else None
 
 
 def expire_recent(store: Store, timer: tuple[int, int]) -> None:
-    recent = store.recent_records.records[timer[1]]
-    if recent.row.name in store.staging_index.keys:  # A staged task has this key, and cannot search the history.
-        store.recent_records.put(msgspec.structs.replace(recent, until_elapsed=removal_time(store)))
+    recent = store.history.recent_records.records[timer[1]]
+    if recent.row.name in store.staging.index.keys:  # A staged task has this key, and cannot search the history.
+        store.history.recent_records.put(msgspec.structs.replace(recent, until_elapsed=removal_time(store)))
         return
-    store.now.lookup_floor = max(store.now.lookup_floor, store.recent_records.drop(timer[1]).index)
+    store.now.lookup_floor = max(store.now.lookup_floor, store.history.recent_records.drop(timer[1]).index)
 
 
 def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name: str, data: bytes) -> ArchivedRecord:
     store.now.end_seq += 1
     row = ArchivedRecord(store.now.end_seq, retention.current_age(store), namespace, is_failure, task, name, data)
-    store.recent_records.put(RecentRecord(row, store.now.index, removal_time(store)))
+    store.history.recent_records.put(RecentRecord(row, store.now.index, removal_time(store)))
     store.output.archived.append(row)
     return row
 
@@ -95,10 +96,10 @@ def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name:
 
 def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> list[BlobId]:
     """Add the archive of a task that is ending to the history, if it needs one. Return the blobs that it refers to."""
-    workflow, checkpoints = store.workflows.records.get(task.id), store.checkpoints.records.get(task.id)
+    workflow, checkpoints = store.workflows.journals.records.get(task.id), store.checkpoints.records.get(task.id)
     if workflow is None and checkpoints is None and not dependencies:
         return []
-    chunks = [] if workflow is None else journals.list_chunks(store, workflow)
+    chunks = [] if workflow is None else store.workflows.list_chunks(workflow)
     data = encode(TaskArchive(workflow, chunks, checkpoints, dependencies))
     parts = [
         _add_row(store, task.namespace, task.is_failure, task.id, "", data[offset : offset + PART_BYTES])
@@ -108,7 +109,7 @@ def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> li
     task.archive = Footprint(parts[0].end_seq, parts[-1].end_seq, task.namespace, task.is_failure, size_bytes)
     retention.count_rows(store, task.archive)
     copy = ArchiveCopy(task.id, task.archive.first_seq, removal_time(store), len(data), dependencies=dependencies)
-    store.archive_copies.put(copy)
+    store.history.archive_copies.put(copy)
     if not store.blobs.records:
         return []  # A journal can be large, so it is searched only in a cluster that has blobs.
     values = [chunk.data for chunk in chunks] + [each.result or b"" for each in dependencies]
@@ -119,7 +120,7 @@ def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> li
 
 def _find_started_copy(store: Store, task: TaskId, footprint: Footprint | None) -> ArchiveCopy | None:
     """Return the complete or partial copy of an archive. That of the task's earlier failure does not count."""
-    copy = store.archive_copies.records.get(task)
+    copy = store.history.archive_copies.records.get(task)
     return copy if copy is not None and footprint is not None and copy.first_seq == footprint.first_seq else None
 
 
@@ -162,40 +163,56 @@ def restore(store: Store, command: RestoreArchive) -> None:
         if started is None:
             drop_copy(store, task)
         copy.received_parts = received + 1
-        store.restored_parts.put(RestoredPart(task, received, command.data))
-        store.archive_copies.put(copy)
+        store.history.restored_parts.put(RestoredPart(task, received, command.data))
+        store.history.archive_copies.put(copy)
         return
-    earlier_parts = [store.restored_parts.records[task, number].data for number in range(received)]
+    earlier_parts = [store.history.restored_parts.records[task, number].data for number in range(received)]
     archive = _decode_valid(task, [*earlier_parts, command.data])
     drop_copy(store, task)
     _install(store, copy, archive)
 
 
 def _decode_valid(task: TaskId, parts: Sequence[bytes]) -> TaskArchive:
+    """Decode the archive that a command has supplied. Reject one that `save` cannot have written for `task`."""
     with suppress(*DECODE_ERRORS):
         archive = decode_archive(b"".join(parts))
         workflow = archive.workflow or WorkflowRecord(task, is_closed=True)
         has_own_checkpoints = archive.checkpoints is None or archive.checkpoints.task == task
-        if has_own_checkpoints and journals.is_closed_journal(workflow, archive.chunks, task):
+        if has_own_checkpoints and workflow.task == task and _is_closed_journal(workflow, archive.chunks):
             return archive
     raise Rejection("malformed.history_record", field="data", task=task)
 
 
+def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -> bool:
+    """Return whether a record and its chunks agree, and describe a workflow that has ended."""
+    length = 0
+    for number, chunk in enumerate(chunks):
+        is_next = (chunk.task, chunk.number, chunk.start) == (record.task, number, length)
+        if not is_next or not 0 < chunk.count <= CHUNK_BYTES:
+            return False
+        length += len(chunk.decode())
+    size_bytes = sum([len(chunk.data) for chunk in chunks])
+    if (record.chunks, record.length, record.size_bytes) != (len(chunks), length, size_bytes):
+        return False
+    has_backlog = record.backlog or record.backlog_signals or record.backlog_bytes
+    return record.is_closed and not record.all_children and not has_backlog and record.waiting_for is None
+
+
 def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:
     copy.dependencies = archive.dependencies
-    store.archive_copies.put(copy)
+    store.history.archive_copies.put(copy)
     if archive.workflow is not None:
-        store.workflows.put(archive.workflow)
+        store.workflows.journals.put(archive.workflow)
     for chunk in archive.chunks:
-        store.journal_chunks.put(chunk)
+        store.workflows.chunks.put(chunk)
     if archive.checkpoints is not None:
         store.checkpoints.put(archive.checkpoints)
 
 
 def keep_copy(store: Store, task: TaskId) -> None:
     """Keep the copy of a failed task's archive until a retry, because it now differs from the archive."""
-    if (copy := store.archive_copies.records.get(task)) is not None:
-        with store.archive_copies.edit(copy):
+    if (copy := store.history.archive_copies.records.get(task)) is not None:
+        with store.history.archive_copies.edit(copy):
             copy.until_elapsed = store.now.elapsed + retention.retention_ms(store, is_failure=True)
 
 
@@ -204,7 +221,7 @@ def revive(store: Store, task: Task) -> None:
     if find_copy(store, task) is None:
         drop_copy(store, task.id)
     else:
-        store.archive_copies.drop(task.id)
+        store.history.archive_copies.drop(task.id)
     if (checkpoints := store.checkpoints.records.get(task.id)) is not None:
         with store.checkpoints.edit(checkpoints):
             checkpoints.is_closed = False
@@ -215,11 +232,11 @@ def revive(store: Store, task: Task) -> None:
 
 def drop_copy(store: Store, task: TaskId) -> None:
     """Delete the copy of an ended task's archive from the replicated state, if there is one."""
-    if task not in store.archive_copies.records:
+    if task not in store.history.archive_copies.records:
         return
-    for number in range(store.archive_copies.drop(task).received_parts):
-        store.restored_parts.drop((task, number))
-    journals.drop(store, task)
+    for number in range(store.history.archive_copies.drop(task).received_parts):
+        store.history.restored_parts.drop((task, number))
+    store.workflows.drop_journal(task)
     if task in store.checkpoints.records:
         store.checkpoints.drop(task)
 

@@ -31,30 +31,32 @@ def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> 
     """Add a signal to the end of the backlog, or return it to the place that it had there."""
     record.backlog = record.backlog or store.next_ticket()
     number = signal.backlog_number
-    while not number or (record.backlog, number) in store.backlog_signals.records:
+    while not number or (record.backlog, number) in store.workflows.backlog_signals.records:
         number = store.next_ticket()
     signal = replace(signal, backlog_number=number)
     size_bytes = len(encode(JournalEntry(at_ms, signal)))
-    store.backlog_signals.put(BacklogSignal(record.backlog, number, record.task, at_ms, signal, size_bytes))
+    store.workflows.backlog_signals.put(BacklogSignal(record.backlog, number, record.task, at_ms, signal, size_bytes))
     record.backlog_signals += 1
     record.backlog_bytes += size_bytes
 
 
 def list_numbers(store: Store, record: WorkflowRecord) -> Iterable[int]:
-    return store.backlog_index.numbers.get(record.backlog, ())
+    return store.workflows.backlog_index.numbers.get(record.backlog, ())
 
 
 def list_names(store: Store, record: WorkflowRecord) -> tuple[str, ...]:
-    return tuple(sorted(store.backlog_index.by_name.get(record.backlog, ())))
+    return tuple(sorted(store.workflows.backlog_index.by_name.get(record.backlog, ())))
 
 
 def find_oldest(store: Store, record: WorkflowRecord) -> Signalled:
     """Return the first signal of a backlog that is not empty."""
-    return store.backlog_signals.records[record.backlog, store.backlog_index.numbers[record.backlog][0]].signal
+    return store.workflows.backlog_signals.records[
+        record.backlog, store.workflows.backlog_index.numbers[record.backlog][0]
+    ].signal
 
 
 def remove(store: Store, record: WorkflowRecord, number: int) -> BacklogSignal:
-    waiting = store.backlog_signals.drop((record.backlog, number))
+    waiting = store.workflows.backlog_signals.drop((record.backlog, number))
     record.backlog_signals -= 1
     record.backlog_bytes -= waiting.size_bytes
     return waiting
@@ -68,13 +70,13 @@ def move_to_journal(store: Store, record: WorkflowRecord, number: int) -> None:
 
 def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> None:
     """Move the oldest signals, or those of one name, to the journal. The pages of a run double in size."""
-    by_name = store.backlog_index.by_name.get(record.backlog)
+    by_name = store.workflows.backlog_index.by_name.get(record.backlog)
     if by_name is None:
         return
     numbers = list_numbers(store, record) if name is None else by_name.get(name, ())
     count = min(max(record.signals, FIRST_PAGE_SIGNALS), MAX_PAGE_SIGNALS)
     limit_bytes = record.size_bytes + MAX_PAGE_BYTES
-    store.workflows.touch(record.task)
+    store.workflows.journals.touch(record.task)
     for number in list(islice(numbers, count)):
         move_to_journal(store, record, number)
         if record.size_bytes >= limit_bytes:
@@ -83,7 +85,7 @@ def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> 
 
 def transfer(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> None:
     """Give the whole backlog of a workflow to a run that has no journal entries yet."""
-    store.workflows.touch(next_run.task)
+    store.workflows.journals.touch(next_run.task)
     next_run.backlog, record.backlog = record.backlog, 0
     next_run.backlog_signals, record.backlog_signals = record.backlog_signals, 0
     next_run.backlog_bytes, record.backlog_bytes = record.backlog_bytes, 0

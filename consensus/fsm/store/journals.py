@@ -9,7 +9,6 @@ Invariants:
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
@@ -17,7 +16,6 @@ from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.store.throttles import held_key_of
-from quorate.conversion.blobs import REFERENCE_MARKER
 from quorate.scheduling.model.journal import (
     Called,
     Ended,
@@ -32,14 +30,10 @@ from quorate.scheduling.model.retries import RetryPoint, select_names
 from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import State, Task, TaskId
 
-CHUNK_BYTES = 2_048
-
-_decode = msgspec.msgpack.Decoder(list[JournalEntry]).decode
-
 
 def find_open(store: Store, task: TaskId) -> WorkflowRecord | None:
     """Return the record of a workflow that has not ended."""
-    record = store.workflows.records.get(task)
+    record = store.workflows.journals.records.get(task)
     return None if record is None or record.is_closed else record
 
 
@@ -47,11 +41,13 @@ def open_journal(store: Store, task: Task) -> WorkflowRecord:
     """Return the record of an unfinished task for changing it. Begin a journal if the task has no open one."""
     record = find_open(store, task.id)
     if record is None:
-        drop(store, task.id)  # The task may have failed and have been given a result from a minority partition.
+        store.workflows.drop_journal(
+            task.id
+        )  # The task may have failed and have been given a result from a minority partition.
         parent = None if task.lineage is None else find_open(store, task.lineage.parent)
         depth = parent.depth + 1 if parent is not None and task.id in parent.children else 1
         record = WorkflowRecord(task.id, depth)
-    store.workflows.put(record)
+    store.workflows.journals.put(record)
     return record
 
 
@@ -69,21 +65,10 @@ def mark_workflow(store: Store, task: Task) -> None:
 
 
 def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int | None = None) -> None:
+    """Add an event to an open journal, with the current time unless `at_ms` is given."""
     data = encode(JournalEntry(store.scheduling_ms if at_ms is None else at_ms, event))
-    store.workflows.touch(record.task)
-    last = store.journal_chunks.records.get((record.task, record.chunks - 1))
-    if last is None or len(last.data) + len(data) > CHUNK_BYTES:
-        # msgspec leaves spare capacity in its result, which the copy omits.
-        store.journal_chunks.put(JournalChunk(record.task, record.chunks, record.length, 1, bytes(memoryview(data))))
-        record.chunks += 1
-    else:
-        store.journal_chunks.touch((record.task, last.number))
-        last.count, last.data = last.count + 1, last.data + data
-        if REFERENCE_MARKER in data:
-            store.blob_index.count(record.task, data, 1)
-    record.length += 1
-    record.size_bytes += len(data)
-    store.live_bytes += len(data)
+    store.workflows.append_entry(record, data)
+    # These two kinds are counted separately, because `used_fraction` exempts them from the limits.
     if isinstance(event, Signalled):
         record.signals += 1
         record.signal_bytes += len(data)
@@ -102,14 +87,14 @@ def announce(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
 def uncache(store: Store, record: WorkflowRecord) -> None:
     """Prevent any later attempt from continuing the function that a peer has cached."""
     if record.cached_fence:
-        store.workflows.touch(record.task)
+        store.workflows.journals.touch(record.task)
         record.cached_fence = 0
         store.output.uncached.append(record.task)
 
 
 def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> list[JournalEntry]:
     """Return the entries from position `start`, up to the chunk that reaches `limit_bytes`."""
-    chunks = store.journal_chunks.records
+    chunks = store.workflows.chunks.records
     return read_chunks(record, lambda number: chunks[record.task, number], start, limit_bytes)
 
 
@@ -122,34 +107,11 @@ def read_chunks(
         return entries
     first = bisect_right(range(record.chunks), start, key=lambda number: chunk_at(number).start) - 1
     for chunk in map(chunk_at, range(first, record.chunks)):
-        entries += _decode_chunk(chunk)[max(0, start - chunk.start) :]
+        entries += chunk.decode()[max(0, start - chunk.start) :]
         limit_bytes -= len(chunk.data)
         if limit_bytes <= 0:
             break
     return entries
-
-
-def _decode_chunk(chunk: JournalChunk) -> list[JournalEntry]:
-    return _decode(b"\xdc" + chunk.count.to_bytes(2) + chunk.data)
-
-
-def list_chunks(store: Store, record: WorkflowRecord) -> list[JournalChunk]:
-    return [store.journal_chunks.records[record.task, number] for number in range(record.chunks)]
-
-
-def is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk], task: TaskId) -> bool:
-    """Return whether records from a command form a journal of `task` as `close` leaves it."""
-    length = 0
-    for number, chunk in enumerate(chunks):
-        if (chunk.task, chunk.number, chunk.start) != (task, number, length) or not 0 < chunk.count <= CHUNK_BYTES:
-            return False
-        length += len(_decode_chunk(chunk))
-    size_bytes = sum([len(chunk.data) for chunk in chunks])
-    has_backlog = record.backlog or record.backlog_signals or record.backlog_bytes
-    is_idle = record.is_closed and not (record.all_children or has_backlog) and record.waiting_for is None
-    return is_idle and (record.task, record.chunks, record.length, record.size_bytes) == (
-        task, len(chunks), length, size_bytes
-    )  # fmt: skip
 
 
 def used_fraction(
@@ -171,10 +133,9 @@ def used_fraction(
 
 
 def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
-    _drop_chunks(store, record)
-    with store.workflows.edit(record):
-        record.length = record.size_bytes = record.chunks = record.signals = record.signal_bytes = 0
-        record.observations = record.observation_bytes = record.signals_passed_on = 0
+    """Replace all entries of an open journal. The new ones keep their times."""
+    store.workflows.clear_journal(record)
+    record.signals = record.signal_bytes = record.observations = record.observation_bytes = record.signals_passed_on = 0
     for entry in entries:
         append(store, record, entry.event, entry.at_ms)
 
@@ -184,7 +145,7 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     record = find_open(store, task.id)
     if record is None:
         return
-    store.workflows.touch(task.id)
+    store.workflows.journals.touch(task.id)
     uncache(store, record)
     runtime = runtime_of(task)
     if record.raised_type is None and record.cancellation is not None:
@@ -196,7 +157,7 @@ def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
     runtime.summary = replace(
         runtime.summary, journal_length=record.length, progress=record.progress, unread_signals=record.unread_signals
     )
-    with store.workflows.edit(record):
+    with store.workflows.journals.edit(record):
         record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
         record.backlog, record.earlier_children = 0, []
         record.is_closed = True
@@ -247,27 +208,18 @@ def _is_stopping(child: Task | None) -> bool:
 
 
 def _abandon(store: Store, task: Task, children: list[TaskId], *, to_cancel: list[TaskId]) -> None:
-    earlier = store.abandoned.records.get(task.id) or AbandonedChildren(task.id)
+    earlier = store.workflows.abandoned.records.get(task.id) or AbandonedChildren(task.id)
     children, to_cancel = children + earlier.children, to_cancel + earlier.to_cancel
-    store.abandoned.put(AbandonedChildren(task.id, children, to_cancel, None, task.schedule, held_key_of(task)))
-
-
-def drop(store: Store, task: TaskId) -> None:
-    """Delete a task's journal, if it has one."""
-    if task in store.workflows.records:
-        _drop_chunks(store, store.workflows.drop(task))
-
-
-def _drop_chunks(store: Store, record: WorkflowRecord) -> None:
-    for number in range(record.chunks):
-        store.journal_chunks.drop((record.task, number))
+    store.workflows.abandoned.put(
+        AbandonedChildren(task.id, children, to_cancel, None, task.schedule, held_key_of(task))
+    )
 
 
 def find_outermost_workflow(store: Store, task: Task) -> Task:
     """Return the first unfinished workflow in the chain of calls that ends with a task, or else the task itself."""
     while task.lineage is not None:
         parent = store.tasks.records.get(task.lineage.parent)
-        record = store.workflows.records.get(task.lineage.parent)
+        record = store.workflows.journals.records.get(task.lineage.parent)
         if parent is None or record is None or task.id not in record.children:
             break
         task = parent

@@ -161,7 +161,7 @@ class ReadyQueue:
         self.added: dict[int, SchedulingClass] = {}
         """The `start_key` and class of each task that the current log entry has added and not removed again."""
         self.removed: dict[int, SchedulingClass] = {}
-        """The same for the earlier tasks that it has removed. `ClaimableTasks` reads and clears both."""
+        """The same for the earlier tasks that it has removed."""
         self._shares = shares
         self._weight_of = weight_of
         self._last_fence = last_fence
@@ -319,6 +319,11 @@ class ReadyQueue:
         self._scheduler.restore()
         for parent in self._namespaces.values():
             parent.scheduler.restore()
+
+    def forget_changes(self) -> None:
+        """Clear `added` and `removed`, once `ClaimableTasks` has read them."""
+        self.added.clear()
+        self.removed.clear()
 
 
 def _class_key(task: Task) -> ClassKey:

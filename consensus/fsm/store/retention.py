@@ -121,7 +121,7 @@ def find_floor(store: Store, age: int) -> RetentionFloor:
     """Return the floor at an age of the cluster from which the revoked downtime has been subtracted."""
     history_age = max(age - store.bounds.history_ms, store.now.history_kept_from - 1)
     failure_age = max(age - retention_ms(store, True), store.now.failures_kept_from - 1)
-    return RetentionFloor(history_age, failure_age, store.history_index.floors)
+    return RetentionFloor(history_age, failure_age, store.history.index.floors)
 
 
 def record_floor(store: Store) -> None:
@@ -149,7 +149,7 @@ def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> 
 
     Health reports the dropped signals that the blocks of failures count, and a pool that is almost full.
     """
-    ordinary, bounds = store.history_index.ordinary, store.bounds
+    ordinary, bounds = store.history.index.ordinary, store.bounds
     has_many_tasks = ordinary.tasks >= WARNING_RATIO * bounds.history_rows
     is_almost_full = has_many_tasks or ordinary.size_bytes >= WARNING_RATIO * bounds.history_bytes
     return next_expiry(is_failure, store, timer) if is_failure or is_almost_full else None
@@ -157,12 +157,12 @@ def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> 
 
 def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
     """Stop counting the oldest block of a share, whose retention period has ended. Delete a share that has none."""
-    share = store.history_shares.records[is_failure, timer[1]]
+    share = store.history.shares.records[is_failure, timer[1]]
     if share.blocks:
-        with store.history_shares.edit(share):
+        with store.history.shares.edit(share):
             _pop_block(share)
     else:
-        store.history_shares.drop(share.id)
+        store.history.shares.drop(share.id)
 
 
 # --- capacity
@@ -170,11 +170,11 @@ def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
 
 def count_rows(store: Store, footprint: Footprint, *, starts_block: bool = True) -> None:
     """Count rows that have just been created. `starts_block` is False to expire them with the previous rows."""
-    share = store.history_shares.records.get((footprint.is_failure, footprint.namespace))
+    share = store.history.shares.records.get((footprint.is_failure, footprint.namespace))
     age = current_age(store)
     if share is None or not share.blocks or (starts_block and _is_closed(store, share, age)):
         share = _open_block(store, footprint, age)
-    store.history_shares.touch(share.id)
+    store.history.shares.touch(share.id)
     share.blocks[-1].last_seq = footprint.last_seq
     _add_usage(store, share, share.blocks[-1], footprint, 1)
 
@@ -190,49 +190,52 @@ def _is_closed(store: Store, share: HistoryShare, age: int) -> bool:
 
 def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
     is_failure, namespace = footprint.is_failure, footprint.namespace
-    share = store.history_shares.records.get((is_failure, namespace))
+    share = store.history.shares.records.get((is_failure, namespace))
     if share is None:
-        store.history_shares.put(share := HistoryShare(is_failure, namespace))
+        store.history.shares.put(share := HistoryShare(is_failure, namespace))
     until_age = age + max(MIN_BLOCK_MS, retention_ms(store, is_failure) // BLOCKS)
-    with store.history_shares.edit(share):
+    with store.history.shares.edit(share):
         share.blocks.append(HistoryBlock(footprint.first_seq, footprint.last_seq, until_age))
     store.timers.expect(deletion_time(store, share.oldest_age, is_failure))
     return share
 
 
 def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint: Footprint, change: int) -> None:
-    """Change the sizes of a block, its share and its pool. This avoids `edit`, because every task needs it."""
-    size_bytes, tasks = footprint.size_bytes, footprint.tasks
-    if change < 0:
-        size_bytes, tasks = -min(size_bytes, block.size_bytes), -min(tasks, block.tasks)
+    """Add rows to the totals of a block, its share and its pool if `change` is 1, or subtract them if it is -1.
+
+    Every task that ends needs this, so the caller only touches the share, instead of indexing it again with `edit`.
+    """
+    size_bytes = footprint.size_bytes
+    tasks = footprint.tasks
+    if change < 0:  # The footprint can come from a command, and must not make a total negative.
+        size_bytes = -min(size_bytes, block.size_bytes)
+        tasks = -min(tasks, block.tasks)
     if footprint.named_records or footprint.dropped_signals:
         block.named_records = max(0, block.named_records + change * footprint.named_records)
         block.dropped_signals = max(0, block.dropped_signals + change * footprint.dropped_signals)
-    pool = store.history_index.pool_of(share.is_failure)
-    for usage in (block, share, pool):
-        usage.size_bytes += size_bytes
-        usage.tasks += tasks
-    pool.by_bytes.changed[share.namespace] = pool.by_tasks.changed[share.namespace] = share
+    block.size_bytes += size_bytes
+    block.tasks += tasks
+    store.history.index.pool_of(share.is_failure).add(share, size_bytes, tasks)
 
 
 def enforce_limits(store: Store) -> None:
     """Expire the oldest rows of the largest shares until both pools fit in their limits."""
-    ordinary, failures, bounds = store.history_index.ordinary, store.history_index.failures, store.bounds
+    ordinary, failures, bounds = store.history.index.ordinary, store.history.index.failures, store.bounds
     while ordinary.tasks > bounds.history_rows and (namespace := ordinary.by_tasks.find_largest()) is not None:
-        _evict_block(store, store.history_shares.records[False, namespace], "history_rows")
+        _evict_block(store, store.history.shares.records[False, namespace], "history_rows")
     while ordinary.size_bytes > bounds.history_bytes and (namespace := ordinary.by_bytes.find_largest()) is not None:
-        _evict_block(store, store.history_shares.records[False, namespace], "history_bytes")
+        _evict_block(store, store.history.shares.records[False, namespace], "history_bytes")
     while failures.size_bytes > bounds.failure_bytes and (namespace := failures.by_bytes.find_largest()) is not None:
-        _evict_block(store, store.history_shares.records[True, namespace], "failure_bytes")
+        _evict_block(store, store.history.shares.records[True, namespace], "failure_bytes")
 
 
 def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> None:
-    with store.history_shares.edit(share):
+    with store.history.shares.edit(share):
         block = _pop_block(share)
         share.floor, share.floor_age = block.last_seq, block.until_age
     with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace
     while share.namespace in with_blobs and with_blobs[share.namespace][0] <= share.floor:
-        store.history_blobs.drop(with_blobs[share.namespace][0])
+        store.history.blob_rows.drop(with_blobs[share.namespace][0])
     if block.until_age > current_age(store) - retention_ms(store, share.is_failure):
         report_early_expiry(store, share, block.tasks + block.named_records, limit)
 
@@ -247,7 +250,7 @@ def _pop_block(share: HistoryShare) -> HistoryBlock:
 def report_early_expiry(store: Store, share: HistoryShare, count: int, limit: CapacityLimit) -> None:
     if not count:
         return
-    store.history_shares.touch(share.id)
+    store.history.shares.touch(share.id)
     share.expired_early += count
     share.expired_early_age, share.expired_early_limit = store.age, limit
     if share.is_failure:
@@ -260,7 +263,7 @@ def report_early_expiry(store: Store, share: HistoryShare, count: int, limit: Ca
 def retain_blobs(store: Store, task: TaskId, footprints: tuple[Footprint, ...], blobs: Iterable[BlobId]) -> None:
     """Keep blobs for as long as the rows that refer to them. The first footprint must be that of the newest row."""
     if distinct := list(dict.fromkeys(blobs)):
-        store.history_blobs.put(HistoryBlobs(footprints, current_age(store), distinct, task))
+        store.history.blob_rows.put(HistoryBlobs(footprints, current_age(store), distinct, task))
 
 
 # --- early deletion
@@ -271,7 +274,7 @@ Span = tuple[int, int]
 
 def find_block(store: Store, footprint: Footprint) -> HistoryBlock | None:
     """Return the block that counts some rows, or None if they have expired."""
-    share = store.history_shares.records.get((footprint.is_failure, footprint.namespace))
+    share = store.history.shares.records.get((footprint.is_failure, footprint.namespace))
     blocks = () if share is None else share.blocks
     position = bisect_left(blocks, footprint.last_seq, key=_last_seq_of)
     if position == len(blocks) or not blocks[position].first_seq <= footprint.first_seq <= footprint.last_seq:
@@ -289,38 +292,38 @@ def delete_rows(store: Store, footprint: Footprint) -> None:
     block = find_block(store, footprint)
     if block is None or is_purged(store, footprint.first_seq):
         return
-    share = store.history_shares.records[footprint.is_failure, footprint.namespace]
-    store.history_shares.touch(share.id)
+    share = store.history.shares.records[footprint.is_failure, footprint.namespace]
+    store.history.shares.touch(share.id)
     _add_usage(store, share, block, footprint, -1)
     for end_seq in footprint.end_seqs:
         _mark_purged(store, share, end_seq)
-        for table in (store.history_blobs, store.recent_records):
+        for table in (store.history.blob_rows, store.history.recent_records):
             if end_seq in table.records:
                 table.drop(end_seq)
 
 
 def _mark_purged(store: Store, share: HistoryShare, end_seq: int) -> None:
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
-    block = store.purged.records.get(number)
+    block = store.history.purged.records.get(number)
     if block is None:
         _trim_bitmap(store)
     bits = bytearray(PURGED_BLOCK_SIZE // 8 if block is None else block.bits)
     bits[bit >> 3] |= 1 << (bit & 7)
     last_seqs = {} if block is None else {(pool, namespace): seq for pool, namespace, seq in block.last_seqs}
     last_seqs[share.id] = max(end_seq, last_seqs.get(share.id, 0))
-    store.purged.put(PurgedBlock(number, bytes(bits), tuple([(*key, seq) for key, seq in last_seqs.items()])))
+    store.history.purged.put(PurgedBlock(number, bytes(bits), tuple([(*key, seq) for key, seq in last_seqs.items()])))
     store.output.purged.append(end_seq)
 
 
 def _trim_bitmap(store: Store) -> None:
     """Delete the parts of the bitmap that mark only expired rows, so that it does not grow forever."""
-    for block in [block for block in store.purged.records.values() if not _marks_unexpired_row(store, block)]:
-        store.purged.drop(block.block)
+    for block in [block for block in store.history.purged.records.values() if not _marks_unexpired_row(store, block)]:
+        store.history.purged.drop(block.block)
 
 
 def _marks_unexpired_row(store: Store, block: PurgedBlock) -> bool:
     for is_failure, namespace, last_seq in block.last_seqs:
-        share = store.history_shares.records.get((is_failure, namespace))
+        share = store.history.shares.records.get((is_failure, namespace))
         if share is not None and share.blocks and share.blocks[0].first_seq <= last_seq:
             return True
     return False
@@ -328,13 +331,15 @@ def _marks_unexpired_row(store: Store, block: PurgedBlock) -> bool:
 
 def is_purged(store: Store, end_seq: int) -> bool:
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
-    block = store.purged.records.get(number)
+    block = store.history.purged.records.get(number)
     return block is not None and bool(block.bits[bit >> 3] >> (bit & 7) & 1)
 
 
 def purged_spans(store: Store) -> list[Span]:
     """Return the completion sequence numbers of the purged tasks, as ascending inclusive ranges."""
-    return spans_of(end_seq for _, block in sorted(store.purged.records.items()) for end_seq in _list_marked(block))
+    return spans_of(
+        end_seq for _, block in sorted(store.history.purged.records.items()) for end_seq in _list_marked(block)
+    )
 
 
 def _list_marked(block: PurgedBlock) -> Iterator[int]:

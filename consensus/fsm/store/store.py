@@ -1,4 +1,7 @@
-"""The store: replicated tables, their in-memory indexes, and the output of the current log entry.
+"""The store: the replicated tables, their in-memory indexes, and the output of the current log entry.
+
+A subject with several tables or indexes has an object of its own, such as `Store.workflows` or `Store.history`. The
+store itself connects the unfinished tasks to the indexes of all subjects.
 
 Invariants:
 - Each table updates the indexes of its own records. The exception is the task table, for speed: tasks change only
@@ -6,50 +9,27 @@ Invariants:
 - No decision depends on dictionary order. Code orders by `seq`, `end_seq` or name.
 """
 
-from array import array
-from bisect import bisect_left
-from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from operator import attrgetter
 from sys import intern
-from typing import Any
 
 import msgspec
 
-from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart
-from quorate.consensus.fsm.records.backlogs import BacklogIndex, BacklogSignal
-from quorate.consensus.fsm.records.blobs import BlobIndex, BlobRecord, HistoryBlobs
-from quorate.consensus.fsm.records.conflicts import ConflictIndex, ConflictRecord, EpisodeKey, ReconciliationRecord
-from quorate.consensus.fsm.records.coordination import (
-    Address,
-    BarrierArrival,
-    BarrierGeneration,
-    BarrierIndex,
-    ClientSession,
-    LockIndex,
-    LockTicket,
-    Primitive,
-    VoteRecord,
-)
+from quorate.consensus.fsm.records.blobs import BlobIndex, BlobRecord
 from quorate.consensus.fsm.records.core import (
     HandlerRecord,
     JoinTokenRecord,
     NotifyState,
-    PeerFailure,
-    PeerLoss,
     PeerSession,
     ProposalResults,
     ProposerRecord,
-    PurgedBlock,
     ShardRecord,
     StateCounters,
     StoppingAttempt,
-    Tombstone,
 )
-from quorate.consensus.fsm.records.history import EarlyExpiry, HistoryIndex, HistoryShare
-from quorate.consensus.fsm.records.kv import KvIndex, KvRecord, TaskCheckpoints
+from quorate.consensus.fsm.records.history import EarlyExpiry
 from quorate.consensus.fsm.records.resources import (
     Breaker,
     BreakerIndex,
@@ -63,14 +43,18 @@ from quorate.consensus.fsm.records.resources import (
     VirtualTime,
 )
 from quorate.consensus.fsm.records.schedules import ScheduleIndex, ScheduleRecord
-from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex
-from quorate.consensus.fsm.records.staging import StagedTask, StagingIndex, StagingRecord, StagingState
-from quorate.consensus.fsm.records.updates import UPDATE_BYTES, UpdateIndex, UpdateRecord
-from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, NextRun, WorkflowRecord
-from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
+from quorate.consensus.fsm.records.sorted_index import Counts
+from quorate.consensus.fsm.records.workflows import NextRun
+from quorate.consensus.fsm.store.attempts import CheckpointTable, PeerFailureTables, ReconciliationTables, StagingTables
+from quorate.consensus.fsm.store.changes import ScopeChanges
+from quorate.consensus.fsm.store.coordination import BarrierTables, Leases, LockTables, ValueTable
+from quorate.consensus.fsm.store.history import HistoryTables
+from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers, runtime_of
 from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import AnyTable, StateTable, Tables, TaskTable
+from quorate.consensus.fsm.store.task_indexes import HeldTasks, TaskGraph, UniqueKeys, set_in_group
 from quorate.consensus.fsm.store.throttles import ThrottleIndex, held_key_of, key_of, queue_key_of
+from quorate.consensus.fsm.store.workflows import WorkflowTables
 from quorate.consensus.protocol.commands import Applied, Limits, OwnerRecord, Rejection
 from quorate.consensus.protocol.commands.entry import SessionCommand
 from quorate.consensus.protocol.events import Event
@@ -80,9 +64,9 @@ from quorate.conversion.plain import has_marker
 from quorate.scheduling.model import ulid
 from quorate.scheduling.model.configs import TaskConfigRecord
 from quorate.scheduling.model.declaration import Declaration
-from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, ShareId
+from quorate.scheduling.model.history import ArchivedRecord, HistoryRow
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, is_held
+from quorate.scheduling.model.published import VersionedValue
 from quorate.scheduling.model.task import (
     State,
     Task,
@@ -97,20 +81,12 @@ HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
 PENDING, COMPLETE = NotifyState.PENDING, NotifyState.COMPLETE
 """Reading a global is several times faster than reading a member of an enum."""
 ResultsKey = tuple[str, int, int]
-ChunkKey = tuple[TaskId, int]
-Scope = tuple[str, str]
-"""The kind and name of a set of ready tasks: those that a pause can apply to, or `RESOURCES_SCOPE`."""
-CLUSTER_SCOPE: Scope = ("cluster", "")
-RESOURCES_SCOPE: Scope = ("resources", "")
-"""The tasks that compete for the resources of peers."""
 MAX_UNHASHED = 4_096
 """The state hash is updated once a table has more than this many changed records.
 
 Deferring the update saves work, because a task that is created and deleted between two updates is never hashed. The
 limit bounds the time for which an update blocks the event loop.
 """
-PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full", "deadlocked", *RETRIED_HOLDS})
-"""The reasons for which the cluster, rather than a client, holds a task."""
 
 
 class NamespaceCounts(msgspec.Struct, gc=False):
@@ -174,148 +150,92 @@ class ApplyResult(msgspec.Struct):
 class Store(Tables):
     """The replicated tables together with their indexes."""
 
-    def __init__(self) -> None:  # noqa: PLR0915 - one statement for each index
-        self.unique_keys: Groups[UniqueKey, int] = Groups()
-        """For each unique key, the `seq` of the unfinished tasks that have it and are not in `key_queues`.
-
-        A key has two tasks while a debounced task waits for the previous one, while a handler's result replaces its own
-        task, or if a result from a minority partition revives an ended task.
-        """
-        self.key_queues: LargeGroups[UniqueKey, tuple[int, int]] = LargeGroups()
-        """For each unique key, the `key_turn` and `seq` of the tasks that wait until no other task has it."""
-        self.dependents: dict[TaskId, array[int]] = {}
-        """For each task, the sorted `seq` of the unfinished tasks that depend on it."""
-        self.children: LargeGroups[TaskId, int] = LargeGroups()
-        """For each task, the `seq` of the unfinished tasks whose parent it is."""
-        self.descendants: LargeGroups[TaskId, int] = LargeGroups()
-        """For each task, the `seq` of the unfinished tasks whose root it is."""
-        self.running: dict[str, dict[TaskId, Task]] = {}
-        self.stopping_counts: Counts[TaskId | UniqueKey] = Counts()
-        """The number of stopping attempts by task and by unique key."""
-        self.stopping_in: Counts[str] = Counts()
-        """The number of stopping attempts by namespace."""
-        self.resource_usage = ResourceUsage()
-        self.namespace_counts: dict[str, NamespaceCounts] = {}
-        """Task counts for each namespace that has unfinished tasks."""
-        self.parked: dict[str, dict[TaskId, str]] = {}
-        """The reason of each held task or diverged workflow that needs an operator, by namespace."""
-        self.held_by_root: dict[str, dict[TaskId, str]] = {}
-        """The reason of each task that `is_held` and that has a parent or a schedule, by the ID of its root."""
-        self.timers = TaskTimers()
-        self.schedule_index = ScheduleIndex()
-        self.live_bytes = 0
-        self.tombstone_bytes = 0
-        self.tombstone_expiry: deque[tuple[int, TaskId, int]] = deque()
-        """(expiry time, task ID, completion number) for each ended task that is still stored, in expiry order."""
-        self.notify_queue: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(`end_seq`, task ID) of the ended tasks whose dependents are not all notified yet."""
-        self.value_index = KvIndex()
-        self.blob_index = BlobIndex()
-        self.checkpoint_bytes = 0
-        self.history_index = HistoryIndex()
-        self.recent_names: Groups[str, int] = Groups()
-        """The `end_seq` of the recent records that have each name."""
-        self.recent_expiry: SortedIndex[tuple[int, int]] = SortedIndex()
-        """(expiry time, `end_seq`) of each recent record."""
-        self.copy_expiry: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(expiry time, task ID) of each copy of an archive."""
-        self.abandoning: SortedIndex[TaskId] = SortedIndex()
-        """The keys of the `abandoned` records that have children to cancel."""
-        self.staging_index = StagingIndex()
-        self.update_index = UpdateIndex()
-        self.backlog_index = BacklogIndex()
-        self.lock_index = LockIndex()
-        self.barrier_index = BarrierIndex()
-        self.breaker_index = BreakerIndex()
-        self.conflict_index = ConflictIndex()
-        self.recovering: Lookup[TaskId, int] = Lookup()
-        """Maps each task that a peer failure interrupted to the ID of that failure, until the task runs again."""
-        self.changed_scopes: dict[Scope, None] = {}
-        """The scopes in which the current log entry may have added or removed an obstacle to starting tasks."""
-        self.changed_code: dict[Scope, None] = {}
-        """Those in which it may have changed the code that tasks need or peers have. `ClaimableTasks` clears both."""
-
-        # The tables are restored in this order, so an index may read only the tables above its own.
+    def __init__(self) -> None:  # noqa: PLR0915 - one statement for each table or index
         self.counters = StateTable[str, StateCounters](StateCounters)
-        self.limits = StateTable[str, Limits](Limits)
-        self.handlers = StateTable[str, HandlerRecord](HandlerRecord, "name")
-        self.sessions = StateTable[str, PeerSession](PeerSession, "peer", index=self._index_session)
-        self.stopping = StateTable[TaskId, StoppingAttempt](StoppingAttempt, "task", index=self._index_stopping)
-        self.client_sessions = StateTable[str, ClientSession](ClientSession, "id")
-        self.proposers = StateTable[str, ProposerRecord](ProposerRecord, "peer")
-        self.peer_losses = StateTable[str, PeerLoss](PeerLoss, "peer")
-        self.proposal_results = StateTable[ResultsKey, ProposalResults](ProposalResults, "peer", "incarnation", "index")
-        self.tombstones = StateTable[TaskId, Tombstone](Tombstone, "id", index=self._index_tombstone)
-        self.tasks = TaskTable()
-        self.schedules = StateTable[Key, ScheduleRecord](ScheduleRecord, "address", index=self._index_schedule)
-        self.purged = StateTable[int, PurgedBlock](PurgedBlock, "block")
-        self.values = StateTable[Key, KvRecord](KvRecord, "namespace", "key", index=self._index_value)
-        self.checkpoints = StateTable[TaskId, TaskCheckpoints](TaskCheckpoints, "task", index=self._index_checkpoints)
-        self.configs = StateTable[str, TaskConfigRecord](TaskConfigRecord, "name")
-        self.breakers = StateTable[Key, Breaker](Breaker, "kind", "name", index=self._index_breaker)
-        self.shares = StateTable[ShareKey, VirtualTime](VirtualTime, "kind", "namespace", "queue")
-        self.namespaces = StateTable[str, NamespaceRecord](NamespaceRecord, "name", index=self._index_namespace)
-        self.pauses = StateTable[Key, PauseRecord](PauseRecord, "kind", "name", index=self._index_pause)
-        self.throttles = StateTable[Key, ThrottleState](ThrottleState, "namespace", "key")
-        self.run_times = StateTable[str, RunTime](RunTime, "handler")
-        self.primitives = StateTable[Address, Primitive](Primitive, "address", index=self.lock_index.adjust_primitive)
-        self.tickets = StateTable[int, LockTicket](LockTicket, "number", index=self._index_ticket)
-        self.generations = StateTable[int, BarrierGeneration](
-            BarrierGeneration, "number", index=self.barrier_index.adjust_generation
-        )
-        self.arrivals = StateTable[int, BarrierArrival](BarrierArrival, "number", index=self._index_arrival)
-        self.votes = StateTable[int, VoteRecord](VoteRecord, "number", index=self._index_vote)
-        self.join_tokens = StateTable[str, JoinTokenRecord](JoinTokenRecord, "name")
-        self.reconciliations = StateTable[EpisodeKey, ReconciliationRecord](
-            ReconciliationRecord, "key", index=self.conflict_index.adjust_episode
-        )
-        self.conflicts = StateTable[int, ConflictRecord](ConflictRecord, "number", index=self._index_conflict)
-        self.rollouts = StateTable[str, RolloutRecord](RolloutRecord, "name", index=self._index_rollout)
-        self.failures = StateTable[int, PeerFailure](PeerFailure, "number", index=self._index_failure)
-        self.shard = StateTable[str, ShardRecord](ShardRecord, index=self._index_shard)
-        self.owners = StateTable[str, OwnerRecord](OwnerRecord, "namespace")
-        self.workflows = StateTable[TaskId, WorkflowRecord](WorkflowRecord, "task", index=self._index_journal)
-        self.journal_chunks = StateTable[ChunkKey, JournalChunk](
-            JournalChunk, "task", "number", index=self._index_chunk
-        )
-        self.backlog_signals = StateTable[tuple[int, int], BacklogSignal](
-            BacklogSignal, "backlog", "number", index=self._index_backlog_signal
-        )
-        self.abandoned = StateTable[TaskId, AbandonedChildren](AbandonedChildren, "parent", index=self._index_abandoned)
-        self.updates = StateTable[int, UpdateRecord](UpdateRecord, "number", index=self._index_update)
-        self.blobs = StateTable[str, BlobRecord](BlobRecord, "id", index=self.blob_index.adjust)
-        self.history_blobs = StateTable[int, HistoryBlobs](HistoryBlobs, "end_seq", index=self.blob_index.count_history)
-        self.history_shares = StateTable[ShareId, HistoryShare](HistoryShare, "id", index=self.history_index.adjust)
-        self.recent_records = StateTable[int, RecentRecord](RecentRecord, "end_seq", index=self._index_recent)
-        self.archive_copies = StateTable[TaskId, ArchiveCopy](ArchiveCopy, "task", index=self._index_copy)
-        self.restored_parts = StateTable[ChunkKey, RestoredPart](RestoredPart, "task", "number")
-        self.stagings = StateTable[TaskId, StagingRecord](
-            StagingRecord, "parent", index=self.staging_index.adjust_attempt
-        )
-        self.staged_tasks = StateTable[TaskId, StagedTask](StagedTask, "task.id", index=self._index_staged)
-        super().__init__()
-
         self.now = StateCounters()
         """The current log position, times and sequence numbers. This is the single record of the `counters` table."""
         self.counters.put(self.now)
+        self.limits = StateTable[str, Limits](Limits)
         self.bounds = Limits()
         """The cluster-wide limits. This is the single record of the `limits` table."""
         self.limits.put(self.bounds)
-        self.by_seq, self.seqs, self.keys = self.tasks.records.by_seq, self.tasks.records.seqs, self.tasks.keys
-        self.blob_index.records = self.blobs.records
+        self.changes = changes = ScopeChanges()
+
+        # The peers, and the operations that they have proposed.
+        self.sessions = StateTable[str, PeerSession](PeerSession, "peer", index=changes.note_session)
+        self.handlers = StateTable[str, HandlerRecord](HandlerRecord, "name")
+        self.proposers = StateTable[str, ProposerRecord](ProposerRecord, "peer")
+        self.proposal_results = StateTable[ResultsKey, ProposalResults](ProposalResults, "peer", "incarnation", "index")
+        self.peer_failures = PeerFailureTables()
+        self.join_tokens = StateTable[str, JoinTokenRecord](JoinTokenRecord, "name")
+        self.shard = StateTable[str, ShardRecord](ShardRecord, index=changes.note_shard)
+        self.owners = StateTable[str, OwnerRecord](OwnerRecord, "namespace")
+
+        # The unfinished tasks.
+        self.tasks = TaskTable()
+        self.by_seq = self.tasks.records.by_seq
+        self.unique_keys = UniqueKeys()
+        self.graph = TaskGraph(self.tasks.records)
+        self.held = HeldTasks()
+        self.timers = TaskTimers()
+        self.namespace_counts: dict[str, NamespaceCounts] = {}
+        """Task counts for each namespace that has unfinished tasks."""
+        self._task_bytes = 0
+        """The part of `live_bytes` that the unfinished tasks and the templates of schedules take."""
+        self.attach = partial(self._index_task, 1)
+        self.detach = partial(self._index_task, -1)
+        self.enter = partial(self._index_state, 1)
+        self.leave = partial(self._index_state, -1)
+
+        # Their attempts.
+        self.running: dict[str, dict[TaskId, Task]] = {}
+        """The running tasks by peer."""
+        self.resource_usage = ResourceUsage()
+        self.stopping = StateTable[TaskId, StoppingAttempt](StoppingAttempt, "task", index=self._index_stopping)
+        self.stopping_counts: Counts[TaskId | UniqueKey] = Counts()
+        """The number of stopping attempts by task and by unique key."""
+        self._stopping_in: Counts[str] = Counts()
+        """The number of stopping attempts by namespace."""
+
+        # What decides which ready task may start.
+        self.shares = StateTable[ShareKey, VirtualTime](VirtualTime, "kind", "namespace", "queue")
         self.ready = ReadyQueue(self.shares, self.weight_of, self._last_fence)
+        self.throttles = StateTable[Key, ThrottleState](ThrottleState, "namespace", "key")
         self.throttle_index = ThrottleIndex(self.throttles, self.ready, self.by_seq)
-        self.attach, self.detach = partial(self._index_task, 1), partial(self._index_task, -1)
-        self.enter, self.leave = partial(self._index_state, 1), partial(self._index_state, -1)
+        self.namespaces = StateTable[str, NamespaceRecord](NamespaceRecord, "name", index=changes.note_namespace)
+        self.pauses = StateTable[Key, PauseRecord](PauseRecord, "kind", "name", index=changes.note_pause)
+        self.breakers = StateTable[Key, Breaker](Breaker, "kind", "name", index=self._index_breaker)
+        self.breaker_index = BreakerIndex()
+        self.rollouts = StateTable[str, RolloutRecord](RolloutRecord, "name", index=changes.note_rollout)
+        self.run_times = StateTable[str, RunTime](RunTime, "handler")
+
+        # The other subjects.
+        self.blob_index = BlobIndex()
+        self.blobs = StateTable[str, BlobRecord](BlobRecord, "id", index=self.blob_index.adjust)
+        self.blob_index.records = self.blobs.records
+        self.schedules = StateTable[Key, ScheduleRecord](ScheduleRecord, "address", index=self._index_schedule)
+        self.schedule_index = ScheduleIndex(self.schedules.records)
+        self.configs = StateTable[str, TaskConfigRecord](TaskConfigRecord, "name")
+        self.workflows = WorkflowTables(self.blob_index, self.throttle_index, self.schedule_index)
+        self.history = HistoryTables(self.limits, self.timers, self.tasks.keys, self.blob_index)
+        self.checkpoints = CheckpointTable(self.blob_index)
+        self.staging = StagingTables(self.blob_index)
+        self.reconciliation = ReconciliationTables(self.tasks.records, self.blob_index)
+        self.leases = Leases(self.tasks.records, self.stopping.records)
+        self.locks = LockTables(self.leases)
+        self.barriers = BarrierTables(self.leases)
+        self.values = ValueTable(self.leases)
+
+        super().__init__(self._list_tables())
         self._busiest: list[AnyTable] = [
             self.tasks,
-            self.tombstones,
+            self.history.tombstones,
             self.proposal_results,
-            self.journal_chunks,
-            self.staged_tasks,
+            self.workflows.chunks,
+            self.staging.tasks,
         ]
 
-        # State of the entry being applied.
+        # The log entry that is being applied.
         self.level: int = OLDEST
         """The cluster's feature level (protocol version) before the current log entry.
 
@@ -328,9 +248,70 @@ class Store(Tables):
         self.is_routine = True
         """Whether the current log entry has only commands from `dispatch.ROUTINE`."""
         self.next_runs: list[NextRun] = []
-        """The workflows to create before the next command, with their `types_digest`. They already have signals."""
+        """The workflows to create before the next command. They already have signals."""
         self.stale_priorities: dict[TaskId, None] = {}
         """The tasks whose inherited priority must be recomputed once the current log entry has been applied."""
+
+    def _list_tables(self) -> dict[str, AnyTable]:
+        """Return all tables by their stored names, which seed the state hash and must not change.
+
+        The tables are restored in this order, so the index of a table may read only the tables above it.
+        """
+        return {
+            "counters": self.counters,
+            "limits": self.limits,
+            "handlers": self.handlers,
+            "sessions": self.sessions,
+            "stopping": self.stopping,
+            "client_sessions": self.leases.client_sessions,
+            "proposers": self.proposers,
+            "peer_losses": self.peer_failures.losses,
+            "proposal_results": self.proposal_results,
+            "tombstones": self.history.tombstones,
+            "tasks": self.tasks,
+            "schedules": self.schedules,
+            "purged": self.history.purged,
+            "values": self.values,
+            "checkpoints": self.checkpoints,
+            "configs": self.configs,
+            "breakers": self.breakers,
+            "shares": self.shares,
+            "namespaces": self.namespaces,
+            "pauses": self.pauses,
+            "throttles": self.throttles,
+            "run_times": self.run_times,
+            "primitives": self.locks.primitives,
+            "tickets": self.locks.tickets,
+            "generations": self.barriers.generations,
+            "arrivals": self.barriers.arrivals,
+            "votes": self.barriers.votes,
+            "join_tokens": self.join_tokens,
+            "reconciliations": self.reconciliation.episodes,
+            "conflicts": self.reconciliation.conflicts,
+            "rollouts": self.rollouts,
+            "failures": self.peer_failures.reports,
+            "shard": self.shard,
+            "owners": self.owners,
+            "workflows": self.workflows.journals,
+            "journal_chunks": self.workflows.chunks,
+            "backlog_signals": self.workflows.backlog_signals,
+            "abandoned": self.workflows.abandoned,
+            "updates": self.workflows.updates,
+            "blobs": self.blobs,
+            "history_blobs": self.history.blob_rows,
+            "history_shares": self.history.shares,
+            "recent_records": self.history.recent_records,
+            "archive_copies": self.history.archive_copies,
+            "restored_parts": self.history.restored_parts,
+            "stagings": self.staging.attempts,
+            "staged_tasks": self.staging.tasks,
+        }
+
+    @property
+    def live_bytes(self) -> int:
+        """The size of the data that `Limits.live_bytes` limits."""
+        of_tasks = self._task_bytes + self.staging.live_bytes + self.workflows.live_bytes + self.history.live_bytes
+        return of_tasks + self.locks.live_bytes + self.barriers.live_bytes
 
     def begin_entry(self) -> None:
         """Prepare for the changes of one log entry."""
@@ -348,9 +329,13 @@ class Store(Tables):
                 self.rehash()
 
     def derive_unused_id(self, origin: TaskId, label: str) -> TaskId:
-        """Return the ID for a new run of a workflow."""
+        """Return an ID that no task has, for a new run of a workflow. All peers derive the same one."""
         run = ulid.derive(origin, label, self.now.id_key)
-        while run in self.tasks.records or run in self.tombstones.records or run in self.workflows.records:
+        while (
+            run in self.tasks.records
+            or run in self.history.tombstones.records
+            or run in self.workflows.journals.records
+        ):
             run = ulid.derive(run, "run", self.now.id_key)
         return run
 
@@ -360,6 +345,7 @@ class Store(Tables):
         return self.now.tickets
 
     def check_live_bytes(self, more_bytes: int, field: str = "") -> None:
+        """Reject a command that would add `more_bytes` beyond the cluster's limit on replicated data."""
         if self.live_bytes + more_bytes > self.bounds.live_bytes:
             raise Rejection("too_many_bytes", field=field, limit=self.bounds.live_bytes)
 
@@ -390,7 +376,7 @@ class Store(Tables):
 
     def attempts_in(self, namespace: str) -> int:
         """Return the number of running and stopping attempts, which count against the namespace's quota."""
-        return self.running_in(namespace) + self.stopping_in.get(namespace, 0)
+        return self.running_in(namespace) + self._stopping_in.get(namespace, 0)
 
     @property
     def wall_ms(self) -> int:
@@ -409,7 +395,7 @@ class Store(Tables):
 
     def find_task(self, task: TaskId) -> Task | None:
         """Return an unfinished task, or a copy of one that has ended recently."""
-        tombstone = self.tombstones.records.get(task)
+        tombstone = self.history.tombstones.records.get(task)
         return self.tasks.records.get(task) if tombstone is None else tombstone.record
 
     def session_of(self, command: SessionCommand) -> PeerSession:
@@ -435,27 +421,41 @@ class Store(Tables):
 
     def pass_on_unique_key(self, key: UniqueKey) -> None:
         """Give a unique key to the first task that waits for it, unless another task still has it."""
-        if key in self.unique_keys or key not in self.key_queues:
+        seq = self.unique_keys.find_next_holder(key)
+        if seq is None:
             return
-        task = self.by_seq[self.key_queues[key][0][1]]
-        assert task.runtime is not None
+        task = self.by_seq[seq]
         with self.reorder(task):
-            self._index_unique_key(task, -1)
-            task.runtime.key_turn = 0
-            self._index_unique_key(task, 1)
+            self.unique_keys.adjust(task, -1)
+            runtime_of(task).key_turn = 0
+            self.unique_keys.adjust(task, 1)
+
+    def replace_arguments(self, task: Task, args: bytes) -> None:
+        """Give an unfinished task other arguments. The caller must have marked the task as changed."""
+        self._task_bytes += len(args) - len(task.args)
+        self.blob_index.count(task.id, task.args, -1)
+        self.blob_index.count(task.id, args, 1)
+        task.args = args
+
+    def replace_published(self, task: Task, values: dict[str, VersionedValue]) -> None:
+        """Set the published values of an unfinished workflow. The caller must have marked the task as changed."""
+        runtime = runtime_of(task)
+        self._task_bytes -= runtime.published_bytes
+        runtime.published = values
+        self._task_bytes += runtime.published_bytes
+
+    def mark_journal_started(self, task: Task) -> None:
+        """Count an unfinished task as a started workflow. The caller must have marked the task as changed."""
+        runtime = runtime_of(task)
+        if not runtime.has_journal:
+            runtime.has_journal = True
+            self.namespace_counts[task.namespace].workflows += 1
 
     def forbids_overlap(self, task: Task) -> bool:
         """Return whether a task is the run of a schedule that still exists and does not allow overlapping runs."""
         namespace, _, name = task.schedule.partition("/")
         schedule = self.schedules.records.get((namespace, name))
         return schedule is not None and schedule.spec.overlap != "allow"
-
-    def close_staging(self, task: TaskId, state: StagingState) -> None:
-        """Decide about the tasks that the running attempt has staged in batches, unless that is already decided."""
-        record = self.stagings.records.get(task)
-        if record is not None and record.state == "open":
-            with self.stagings.edit(record):
-                record.state = state
 
     @contextmanager
     def reorder(self, task: Task) -> Iterator[None]:
@@ -467,45 +467,6 @@ class Store(Tables):
         if task.state is READY:
             self.enter(task)
 
-    # --- leases: a client session ID, or `<task>.<fence>` for an attempt
-
-    def is_alive(self, lease: str) -> bool:
-        task_id, dot, fence = lease.partition(".")
-        if dot:
-            task = self.tasks.records.get(TaskId(task_id))
-            return task is not None and task.state is RUNNING and str(task.fence) == fence
-        session = self.client_sessions.records.get(lease)
-        return session is not None and session.state == "live"
-
-    def check_alive(self, lease: str) -> None:
-        if not self.is_alive(lease):
-            raise Rejection("no_session.client", field="session", session=lease)
-
-    def is_orphaned(self, lease: str) -> bool:
-        """Return whether a lease has lost what it holds. A stopping attempt keeps it, but cannot acquire more."""
-        if self.is_alive(lease):
-            return False
-        task_id, _, fence = lease.partition(".")
-        attempt = self.stopping.records.get(TaskId(task_id))
-        return attempt is None or str(attempt.fence) != fence
-
-    def lease_in_use(self, lease: str) -> bool:
-        """Return whether a lease owns any locks, barrier arrivals or key-value entries."""
-        return lease in self.lock_index.by_lease or lease in self.value_index.by_lease
-
-    def orphan(self, lease: str) -> None:
-        """Queue the locks, barrier arrivals and key-value entries of an ended lease for removal."""
-        for number in self.lock_index.by_lease.get(lease, ()):
-            self.lock_index.orphans.include(number, True)
-        for key in self.value_index.by_lease.get(lease, ()):
-            self.value_index.orphans.include(key, True)
-
-    def drop_session_if_drained(self, lease: str) -> None:
-        """Delete a closed or expired client session once it owns nothing."""
-        session = self.client_sessions.records.get(lease)
-        if session is not None and session.state != "live" and not self.lease_in_use(lease):
-            self.client_sessions.drop(lease)
-
     # --- indexes: each method adds a record if `change` is 1, and removes it if `change` is -1
 
     def _index_task(self, change: int, task: Task) -> None:
@@ -513,58 +474,45 @@ class Store(Tables):
 
         The idempotency key of an ended task is not removed, because it passes to the task's tombstone.
         """
-        task.handler, task.namespace, task.queue = intern(task.handler), intern(task.namespace), intern(task.queue)
-        counts = self.namespace_counts.get(task.namespace)
-        if counts is None:
-            counts = self.namespace_counts[task.namespace] = NamespaceCounts()
-        counts.live += change
-        counts.workflows += change * (task.runtime is not None and task.runtime.has_journal)
-        published_bytes = 0 if task.runtime is None else task.runtime.published_bytes
-        if not counts.live:
-            del self.namespace_counts[task.namespace]
+        # Many tasks have the same names, and each was decoded with copies of its own.
+        task.handler = intern(task.handler)
+        task.namespace = intern(task.namespace)
+        task.queue = intern(task.queue)
+        self._count_task(task, change)
         if task.key and change > 0:
-            self.keys[task.namespace, task.key] = task.id
+            self.tasks.keys[task.namespace, task.key] = task.id
         elif task.key:
-            self.keys.discard_hash(task)
-        request_bytes = live_bytes_of(task) if task.options or task.labels else len(task.args)
-        self.live_bytes += change * (request_bytes + published_bytes)
+            self.tasks.keys.discard_hash(task)
         if task.options is not None or has_marker(task.args, REFERENCE_MARKER):
             self.blob_index.count(task.id, all_arguments(task), change)
         if task.options is not None:
             self.throttle_index.adjust(task, change)
             self.throttle_index.adjust_holder(held_key_of(task), task.id, change)
             self.timers.adjust_limits(task, change)
-            self._index_unique_key(task, change)
+            self.unique_keys.adjust(task, change)
             if task.options.schedule:
-                self.schedule_index.adjust_task(task, self.schedules.records, change)
+                self.schedule_index.adjust_task(task, change)
         if task.lineage is not None:
-            self.children.adjust(task.lineage.parent, task.seq, change)
-            self.descendants.adjust(task.lineage.root, task.seq, change)
-        for number in self.conflict_index.awaiting.get(task.id, ()):
-            self.conflict_index.due.include(number, change < 0)
+            self.graph.adjust_lineage(task.lineage, task.seq, change)
+        if task.id in self.reconciliation.index.awaiting:
+            self.reconciliation.adjust_awaited(task.id, change)
         if task.after:
-            self._index_dependent(task, change)
+            self.graph.adjust_dependent(task, change)
 
-    def _index_unique_key(self, task: Task, change: int) -> None:
-        if (key := unique_key_of(task)) is None:
-            return
-        if task.key_turn:
-            self.key_queues.adjust(key, (task.key_turn, task.seq), change)
-        else:
-            self.unique_keys.adjust(key, task.seq, change)
-
-    def _index_dependent(self, task: Task, change: int) -> None:
-        for dependency in task.after:
-            waiting = self.dependents.get(dependency)
-            if waiting is None:
-                live = self.tasks.records.get(dependency)  # Its ID is the same string as the table's key.
-                self.dependents[dependency if live is None else live.id] = array("q", (task.seq,))
-            elif change > 0:
-                waiting.insert(len(waiting) if waiting[-1] < task.seq else bisect_left(waiting, task.seq), task.seq)
-            elif len(waiting) > 1:
-                del waiting[bisect_left(waiting, task.seq)]
-            else:
-                del self.dependents[dependency]
+    def _count_task(self, task: Task, change: int) -> None:
+        """Count a task towards the quota of its namespace and towards `live_bytes`."""
+        counts = self.namespace_counts.get(task.namespace)
+        if counts is None:
+            counts = self.namespace_counts[task.namespace] = NamespaceCounts()
+        counts.live += change
+        if not counts.live:
+            del self.namespace_counts[task.namespace]
+        size_bytes = live_bytes_of(task) if task.options or task.labels else len(task.args)
+        if task.runtime is not None:
+            size_bytes += task.runtime.published_bytes
+            if task.runtime.has_journal:
+                counts.workflows += change
+        self._task_bytes += change * size_bytes
 
     def _index_state(self, change: int, task: Task) -> None:
         """Update the indexes for a task's current state. Call `leave` before changing the state, and `enter` after."""
@@ -576,37 +524,32 @@ class Store(Tables):
             del counts.by_queue[name]
         if state is READY:
             counts.ready += change
-            if task.options is None and not self.stopping_counts:
+            if task.options is None and not self.stopping_counts:  # Nothing can keep such a task out of the queue.
                 self.ready.adjust(task, change)
             else:
                 self._index_ready(task, change)
         elif state is RUNNING:
             counts.running += change
-            _adjust_nested(self.running, task.peer, task.id, task if change > 0 else None)
-            handler = task.handler if task.runtime is None else task.current_handler
-            self.resource_usage.attempts.adjust((task.peer, handler), change)
-            if task.namespace in self.namespaces.records:
-                self._note_quota_usage(task.namespace)
-            if task.options is not None:
-                self._count_resources(task.peer, task.options.requires, change)
-                self.throttle_index.adjust_holder(key_of(task), task.id, change)
+            self._index_running(task, change)
         if state is SCHEDULED or (state is RUNNING and task.due_ms):
             self.timers.adjust(task, change)
-        if change < 0 and task.namespace in self.parked:
-            _adjust_nested(self.parked, task.namespace, task.id, None)
-        elif change > 0 and task.reason in PARKED_REASONS:
-            _adjust_nested(self.parked, task.namespace, task.id, task.reason if is_held(task) else None)
-        if state is HELD or self.parked or self.held_by_root:
-            self._index_held(task, change)
+        # The usual task is not held, and need not be removed from indexes that are empty.
+        if state is HELD or task.reason or self.held.parked or self.held.by_root:
+            self.held.adjust(task, change)
 
-    def _index_held(self, task: Task, change: int) -> None:
-        if task.lineage is None and not task.schedule:
-            return
-        is_listed = change > 0 and is_held(task)
-        root = task.id if task.lineage is None else task.lineage.root
-        _adjust_nested(self.held_by_root, root, task.id, task.reason if is_listed else None)
+    def _index_running(self, task: Task, change: int) -> None:
+        """Count an attempt against the slots and resources of its peer, its namespace's quota and its throttle."""
+        set_in_group(self.running, task.peer, task.id, task if change > 0 else None)
+        handler = task.handler if task.runtime is None else task.current_handler
+        self.resource_usage.attempts.adjust((task.peer, handler), change)
+        if task.namespace in self.namespaces.records:
+            self._note_quota_usage(task.namespace)
+        if task.options is not None:
+            self._count_resources(task.peer, task.options.requires, change)
+            self.throttle_index.adjust_holder(key_of(task), task.id, change)
 
     def _index_ready(self, task: Task, change: int) -> None:
+        """Add a ready task to the queue in which it waits, or remove it. It is in none while it awaits its key."""
         if task.key_turn or self.awaits_stop(task):
             return
         if (throttle_key := queue_key_of(task)) is None:
@@ -615,181 +558,49 @@ class Store(Tables):
             self.throttle_index.adjust_ready(task, throttle_key, change)
 
     def _index_stopping(self, attempt: StoppingAttempt, change: int) -> None:
-        seqs = self.unique_keys.get(attempt.unique_key, []) if attempt.unique_key else []
-        tasks = [self.by_seq[seq] for seq in seqs] if seqs else [self.tasks.records.get(attempt.task)]
-        ready = [task for task in tasks if task is not None and task.state is READY]
-        for task in ready:
+        """Let a stopping attempt keep what it has used, and keep the tasks that must wait for it out of the queue."""
+        # `stopping_counts` decides where a ready task is indexed, so those tasks leave their indexes while it changes.
+        waiting = self._list_ready_behind(attempt)
+        for task in waiting:
             self._index_ready(task, -1)
         self.stopping_counts.adjust(attempt.task, change)
         if attempt.unique_key:
             self.stopping_counts.adjust(attempt.unique_key, change)
-        for task in ready:
+        for task in waiting:
             self._index_ready(task, 1)
-        self.stopping_in.adjust(attempt.namespace, change)
+
+        self._stopping_in.adjust(attempt.namespace, change)
         if attempt.schedule:
-            self.schedule_index.adjust_run(attempt.schedule, attempt.task, self.schedules.records, change)
+            self.schedule_index.adjust_run(attempt.schedule, attempt.task, change)
         self._note_quota_usage(attempt.namespace)
         self._count_resources(attempt.peer, attempt.requires, change)
         if attempt.throttle is not None:  # The attempt keeps its throttle even if its task has ended.
             self.throttle_index.adjust_holder((attempt.namespace, attempt.throttle), attempt.task, change)
 
+    def _list_ready_behind(self, attempt: StoppingAttempt) -> list[Task]:
+        """List the ready tasks that wait for a stopping attempt: the holders of its unique key, or its own task."""
+        seqs = self.unique_keys.holders.get(attempt.unique_key) if attempt.unique_key else None
+        tasks = [self.by_seq[seq] for seq in seqs] if seqs else [self.tasks.records.get(attempt.task)]
+        return [task for task in tasks if task is not None and task.state is READY]
+
     def _note_quota_usage(self, namespace: str) -> None:
         """Record a change if the attempt that has just been counted or released can have crossed a quota."""
         known = self.namespaces.records.get(namespace)
+        # The 1 covers a release that has just taken the namespace below its quota.
         if known is not None and 0 < known.running <= self.attempts_in(namespace) + 1:
-            self.changed_scopes["namespace", namespace] = None
+            self.changes.note_obstacle("namespace", namespace)
 
     def _count_resources(self, peer: str, requires: Mapping[str, int], change: int) -> None:
         if requires:
             self.resource_usage.count_resources(peer, requires, change)
-            self.changed_scopes[RESOURCES_SCOPE] = None
-
-    def _note_obstacle(self, kind: str, name: str) -> None:
-        """Record a change of a pause or circuit breaker. That of a peer can concern any task."""
-        self.changed_scopes[CLUSTER_SCOPE if kind == "peer" else (kind, name)] = None
-
-    def _index_pause(self, pause: PauseRecord, _change: int) -> None:
-        self._note_obstacle(pause.kind, pause.name)
+            self.changes.note_resources()
 
     def _index_breaker(self, breaker: Breaker, change: int) -> None:
         self.breaker_index.adjust(breaker, change)
         if breaker.state != "closed":
-            self._note_obstacle(breaker.kind, breaker.name)
-
-    def _index_namespace(self, namespace: NamespaceRecord, _change: int) -> None:
-        self.changed_scopes["namespace", namespace.name] = None
-
-    def _index_shard(self, _shard: ShardRecord, _change: int) -> None:
-        self.changed_scopes[CLUSTER_SCOPE] = None
-
-    def _index_session(self, _session: PeerSession, _change: int) -> None:
-        self.changed_scopes[CLUSTER_SCOPE] = self.changed_code[CLUSTER_SCOPE] = None
-
-    def _index_rollout(self, rollout: RolloutRecord, _change: int) -> None:
-        self.changed_scopes["handler", rollout.name] = self.changed_code["handler", rollout.name] = None
-
-    def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
-        if tombstone.result and REFERENCE_MARKER in tombstone.result:
-            self.blob_index.count(tombstone.id, tombstone.result, change)
-        self.live_bytes += change * tombstone.size
-        self.tombstone_bytes += change * tombstone.payload_bytes
-        if tombstone.notify_state is PENDING:
-            self.notify_queue.adjust((tombstone.end_seq, tombstone.id), change)
-        if change < 0:
-            if tombstone.key:
-                del self.keys[tombstone.namespace, tombstone.key]
-            return
-        if tombstone.key:
-            self.keys[tombstone.namespace, tombstone.key] = tombstone.id
-        if tombstone.end_seq:
-            self.tombstone_expiry.append((tombstone.until_elapsed, tombstone.id, tombstone.end_seq))
-        self._expect_removal(tombstone.until_elapsed)
-
-    def _index_recent(self, recent: RecentRecord, change: int) -> None:
-        row = recent.row
-        self.tombstone_bytes += change * (len(row.name) + len(row.data))
-        self.recent_expiry.adjust((recent.until_elapsed, row.end_seq), change)
-        if row.name:
-            self.recent_names.adjust(row.name, row.end_seq, change)
-        if change > 0:
-            self._expect_removal(recent.until_elapsed)
-
-    def _index_copy(self, copy: ArchiveCopy, change: int) -> None:
-        self.tombstone_bytes += change * copy.size_bytes
-        self.live_bytes += change * copy.size_bytes
-        self.copy_expiry.adjust((copy.until_elapsed, copy.task), change)
-        for dependency in copy.dependencies:
-            self.blob_index.count(copy.task, dependency.result or b"", change)
-        if change > 0:
-            self._expect_removal(copy.until_elapsed)
-
-    def _expect_removal(self, until_elapsed: int) -> None:
-        # Above the limit, the older tombstones, records and copies expire early.
-        self.timers.expect(0 if self.tombstone_bytes > self.bounds.tombstone_bytes else until_elapsed)
+            self.changes.note_obstacle(breaker.kind, breaker.name)
 
     def _index_schedule(self, schedule: ScheduleRecord, change: int) -> None:
-        self.live_bytes += change * len(schedule.spec.task.args)
+        self._task_bytes += change * len(schedule.spec.task.args)
         self.blob_index.count(f"schedule:{schedule.full_name}", all_arguments(schedule.spec.task), change)
         self.schedule_index.adjust(schedule, change)
-
-    def _index_value(self, value: KvRecord, change: int) -> None:
-        index = self.value_index
-        index.size += change * value.size
-        index.keys.adjust(value.namespace, value.key, change)
-        if value.until:
-            index.expiring.adjust((value.until, value.address), change)
-        if value.session:
-            index.by_lease.adjust(value.session, value.address, change)
-            index.orphans.include(value.address, change > 0 and self.is_orphaned(value.session))
-
-    def _index_checkpoints(self, record: TaskCheckpoints, change: int) -> None:
-        self.checkpoint_bytes += 0 if record.is_closed else change * record.size
-        self.blob_index.count(record.task, b"".join([saved.state for saved in record.saved]), change)
-
-    def _index_ticket(self, ticket: LockTicket, change: int) -> None:
-        self.live_bytes += change * len(ticket.data)
-        self.lock_index.adjust_ticket(ticket, self.primitives.records[ticket.address].limit, change)
-        self._index_lease(ticket, change)
-
-    def _index_arrival(self, arrival: BarrierArrival, change: int) -> None:
-        self.barrier_index.adjust_arrival(arrival, change)
-        if arrival.lease:
-            self._index_lease(arrival, change)
-
-    def _index_lease(self, record: LockTicket | BarrierArrival, change: int) -> None:
-        self.lock_index.by_lease.adjust(record.lease, record.number, change)
-        # The lease may have ended earlier in this log entry, or before the snapshot that is being restored.
-        self.lock_index.orphans.include(record.number, change > 0 and self.is_orphaned(record.lease))
-
-    def _index_vote(self, vote: VoteRecord, change: int) -> None:
-        self.live_bytes += change * vote.size
-        self.barrier_index.adjust_current(vote, change)
-        self.barrier_index.vote_timers.adjust((vote.until, vote.number), change)
-
-    def _index_conflict(self, conflict: ConflictRecord, change: int) -> None:
-        self.blob_index.count(conflict.task, conflict.values, change)
-        self.conflict_index.adjust_conflict(conflict, change, is_awaited_live=conflict.awaits in self.tasks.records)
-
-    def _index_failure(self, failure: PeerFailure, change: int) -> None:
-        for task in failure.open:
-            self.recovering.adjust(task, failure.number, change)
-
-    def _index_journal(self, record: WorkflowRecord, change: int) -> None:
-        if not record.is_closed:  # The copy of its archive counts a closed journal.
-            self.live_bytes += change * record.size_bytes
-
-    def _index_chunk(self, chunk: JournalChunk, change: int) -> None:
-        if REFERENCE_MARKER in chunk.data:
-            self.blob_index.count(chunk.task, chunk.data, change)
-
-    def _index_backlog_signal(self, waiting: BacklogSignal, change: int) -> None:
-        self.backlog_index.adjust(waiting, change)
-        self.live_bytes += change * waiting.size_bytes
-        for stored in (waiting.signal.value, waiting.signal.start):
-            if REFERENCE_MARKER in stored:
-                self.blob_index.count(waiting.task, stored, change)
-
-    def _index_staged(self, staged: StagedTask, change: int) -> None:
-        self.staging_index.adjust_task(staged, change)
-        self.live_bytes += change * live_bytes_of(staged.task)
-        if REFERENCE_MARKER in (arguments := all_arguments(staged.task)):
-            self.blob_index.count(staged.task.id, arguments, change)
-
-    def _index_update(self, update: UpdateRecord, change: int) -> None:
-        self.update_index.adjust(update, change)
-        self.live_bytes += change * UPDATE_BYTES
-
-    def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
-        self.throttle_index.adjust_holder(record.throttle, record.parent, change)
-        if record.to_cancel:
-            self.abandoning.adjust(record.parent, change)
-        if record.schedule:
-            self.schedule_index.adjust_run(record.schedule, record.parent, self.schedules.records, change)
-
-
-def _adjust_nested(index: dict[str, dict[TaskId, Any]], group: str, task: TaskId, value: object) -> None:
-    """Set a task's value in a group, or remove it if `value` is None. Empty groups are deleted."""
-    if value is not None:
-        index.setdefault(group, {})[task] = value
-    elif (tasks := index.get(group)) and tasks.pop(task, None) is not None and not tasks:
-        del index[group]

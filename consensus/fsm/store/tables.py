@@ -55,7 +55,7 @@ class StateTable(Generic[K, R]):
     def __init__(self, kind: type[R], *key_fields: str, index: Callable[[R, int], object] | None = None) -> None:
         """Create a table. Without `key_fields`, it has a single record whose key is ""."""
         self.name = ""
-        """The table's attribute in `Tables`, and its name in snapshots."""
+        """The table's name in snapshots."""
         self.kind = kind
         self.key_of: Callable[[R], Any] = attrgetter(*key_fields) if key_fields else lambda _record: ""
         self.index = index
@@ -195,15 +195,13 @@ AnyTable = StateTable[Any, Any]
 class Tables:
     """A set of tables and their combined hash."""
 
-    def __init__(self) -> None:
-        """Collect the tables that a subclass has assigned to its attributes, in snapshot order."""
-        self.tables: dict[str, AnyTable] = {
-            name: table for name, table in vars(self).items() if isinstance(table, StateTable)
-        }
-        for name, table in self.tables.items():
+    def __init__(self, tables: dict[str, AnyTable]) -> None:
+        """Take the tables by their stored names, in the order in which a snapshot has them."""
+        self.tables = tables
+        for name, table in tables.items():
             table.name = name
         self._hash = 0
-        self._touched = [table.touched for table in self.tables.values()]
+        self._touched = [table.touched for table in tables.values()]
 
     def rehash(self) -> None:
         """Update the state hash for all records that changed since the last update."""

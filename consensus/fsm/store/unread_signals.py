@@ -14,7 +14,7 @@ Invariants:
 import math
 from collections import Counter
 from collections.abc import Collection
-from itertools import chain, takewhile
+from itertools import takewhile
 from typing import NamedTuple
 
 import msgspec
@@ -76,9 +76,9 @@ def begin_again(store: Store, record: WorkflowRecord) -> WorkflowRecord:
     """Replace the journal of a workflow that is retried from the start with one that has only its signals."""
     found = read_signals(store, record)
     calls = {entry.event.call for entry in found.entries if isinstance(entry.event, Called)}
-    journals.drop(store, record.task)
+    store.workflows.drop_journal(record.task)
     fresh = WorkflowRecord(record.task, record.depth, restarts=record.restarts)
-    store.workflows.put(fresh)
+    store.workflows.journals.put(fresh)
     for position, signal in sorted((found.read | found.unread).items(), key=_by_arrival):
         if signal.child in calls:
             continue  # The call that replaces this child sends the signal again.
@@ -93,8 +93,7 @@ def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId 
     key = unique_key_of(task)
     if key is None:
         return None
-    queued = (seq for _, seq in store.key_queues.get(key, ()))
-    for seq in chain(store.unique_keys.get(key, ()), queued):
+    for seq in store.unique_keys.iter_seqs(key):
         holder = store.by_seq[seq]
         if holder.id != ending and not (holder.runtime is not None and holder.runtime.failure_handler.is_active):
             return holder.id
@@ -104,7 +103,7 @@ def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId 
 def decide_inherited(store: Store, task: Task, fate: InheritedFate) -> None:
     """Decide what becomes of the inherited signals that a run leaves unread."""
     if (record := journals.find_open(store, task.id)) is not None:
-        store.workflows.touch(task.id)
+        store.workflows.journals.touch(task.id)
         record.inherited_fate = fate
 
 
@@ -145,9 +144,13 @@ def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list
 
 def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
     """Settle the updates of a workflow that is ending, and pass its unread signals with start to the next run."""
-    store.workflows.touch(task.id)
+    store.workflows.journals.touch(task.id)
     runtime = runtime_of(task)
-    if state is not State.FAILED and not record.unread_signals and not store.update_index.pending.get(task.id):
+    if (
+        state is not State.FAILED
+        and not record.unread_signals
+        and not store.workflows.update_index.pending.get(task.id)
+    ):
         # This is the usual end, whose caller should not wait until a long journal has been decoded.
         record.inherited_fate = "pass_on"
         runtime.summary = replace(runtime.summary, dropped_signals=0)
@@ -198,7 +201,7 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
 def _keep_in_journal(store: Store, record: WorkflowRecord, dropped_until: int) -> None:
     """Move the signals that will not be passed on from the backlog to the journal, where a retry finds them."""
     dropped = takewhile(lambda number: number <= dropped_until, backlogs.list_numbers(store, record))
-    for number in sorted({*dropped, *store.backlog_index.without_start.get(record.backlog, ())}):
+    for number in sorted({*dropped, *store.workflows.backlog_index.without_start.get(record.backlog, ())}):
         backlogs.move_to_journal(store, record, number)
 
 
@@ -207,12 +210,12 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
     run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
     store.next_runs.append(NextRun(replace(request, id=run), types_digest, "" if dropped_until is None else task.id))
-    store.workflows.put(WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets))
-    return store.workflows.records[run]
+    store.workflows.journals.put(WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets))
+    return store.workflows.journals.records[run]
 
 
 def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> Handover | None:
-    for update in list(store.update_index.pending.get(record.task, ())):
+    for update in list(store.workflows.update_index.pending.get(record.task, ())):
         updates.move(store, update, next_run.task)
     if not next_run.length:
         backlogs.transfer(store, record, next_run)

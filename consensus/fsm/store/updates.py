@@ -22,16 +22,16 @@ from quorate.scheduling.model.task import Task, TaskId
 
 
 def find_pending(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
-    numbers = store.update_index.by_key.get((task, key))
-    return store.updates.records[numbers[0]] if numbers else None
+    numbers = store.workflows.update_index.by_key.get((task, key))
+    return store.workflows.updates.records[numbers[0]] if numbers else None
 
 
 def find_pending_start(store: Store, namespace: str, key: str) -> KeyUse | None:
     """Return the workflow that a pending update with start has reached, or None."""
-    numbers = store.update_index.by_submission.get((namespace, key))
+    numbers = store.workflows.update_index.by_submission.get((namespace, key))
     if not numbers:
         return None
-    update = store.updates.records[numbers[0]]
+    update = store.workflows.updates.records[numbers[0]]
     return KeyUse(update.first_run, update.submission_digest or b"")
 
 
@@ -39,7 +39,7 @@ def find_at(store: Store, record: WorkflowRecord, position: int) -> UpdateRecord
     """Return the update at a position of a journal, if it is pending and that workflow still has it."""
     entries = read(store, record, position, 1)
     signal = entries[0].event if entries else None
-    update = store.updates.records.get(signal.update) if isinstance(signal, Signalled) else None
+    update = store.workflows.updates.records.get(signal.update) if isinstance(signal, Signalled) else None
     return update if update is not None and update.run == record.task else None
 
 
@@ -58,22 +58,24 @@ def is_repeated(known: UpdateRecord | None, name: str, value: bytes) -> bool:
 def create(store: Store, task: Task, key: str, name: str, value: bytes, *, submission: bytes | None = None) -> int:
     """Store a pending update and return its number. `submission` is the request hash of an update with start."""
     number = store.next_ticket()
-    store.updates.put(UpdateRecord(number, task.namespace, key, name, hash_bytes(value), submission, task.id, task.id))
+    store.workflows.updates.put(
+        UpdateRecord(number, task.namespace, key, name, hash_bytes(value), submission, task.id, task.id)
+    )
     return number
 
 
 def move(store: Store, number: int, run: TaskId) -> None:
-    update = store.updates.records.get(number)
+    update = store.workflows.updates.records.get(number)
     if update is not None:
-        with store.updates.edit(update):
+        with store.workflows.updates.edit(update):
             update.run = run
 
 
 def settle(store: Store, number: int, state: UpdateState, detail: str = "", result: bytes = b"") -> None:
     """Archive the outcome of an update, unless it already has one."""
-    if number not in store.updates.records:
+    if number not in store.workflows.updates.records:
         return
-    update = replace(store.updates.drop(number), state=state, detail=detail, result=result)
+    update = replace(store.workflows.updates.drop(number), state=state, detail=detail, result=result)
     store.output.settled_updates.append(number)
     data, blobs = pack(update), find_blobs(result)
     for run in dict.fromkeys((update.first_run, update.run)):

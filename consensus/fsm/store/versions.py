@@ -26,7 +26,7 @@ SCAN_LIMIT = 500
 
 def pinned_version(store: Store, task: Task) -> str:
     """Return the version with which a workflow began its journal, or "" for any other task."""
-    record = store.workflows.records.get(task.id)
+    record = store.workflows.journals.records.get(task.id)
     return "" if record is None or record.is_closed else record.version
 
 
@@ -50,7 +50,7 @@ def versions_of(info: PeerDescriptor, handler: str) -> tuple[str, ...]:
 
 def has_version(store: Store, session: PeerSession, task: Task) -> bool:
     """Return whether a peer has the required version. This does not check that the peer has the handler."""
-    if not store.rollouts.records and task.id not in store.workflows.records:
+    if not store.rollouts.records and task.id not in store.workflows.journals.records:
         return True
     version = version_for(store, task, session.peer)
     return not version or version in versions_of(session.info, task.current_handler)

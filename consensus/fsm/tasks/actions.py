@@ -31,16 +31,18 @@ def purge(store: Store, command: PurgeTasks) -> Done:
 
 def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
     """Remove the results and errors of purged tasks from the settled conflicts about them."""
-    for conflict in [each for each in store.conflicts.records.values() if each.task in purged and each.until]:
-        with store.conflicts.edit(conflict):
+    for conflict in [
+        each for each in store.reconciliation.conflicts.records.values() if each.task in purged and each.until
+    ]:
+        with store.reconciliation.conflicts.edit(conflict):
             conflict.island = replace(conflict.island, result=None, error=None)
             conflict.cluster, conflict.detail = None, ""
 
 
 def is_needed(store: Store, task: TaskId) -> bool:
     """Return whether an unfinished or staged task depends on an ended one, which therefore cannot be purged."""
-    tombstone = store.tombstones.records.get(task)
-    has_dependents = task in store.dependents or task in store.staging_index.needed
+    tombstone = store.history.tombstones.records.get(task)
+    has_dependents = task in store.graph.dependents or task in store.staging.index.needed
     return tombstone is not None and (has_dependents or tombstone.notify_state is not NotifyState.COMPLETE)
 
 
@@ -48,7 +50,7 @@ def _purge_one(store: Store, target: PurgedTask) -> str:
     task, row = target.id, target.rows[0]
     if task in store.tasks.records:
         return "not_ended"
-    tombstone = store.tombstones.records.get(task)
+    tombstone = store.history.tombstones.records.get(task)
     if tombstone is not None:
         if is_needed(store, task):
             return "needed"

@@ -45,7 +45,7 @@ def finish(store: Store, command: Finish) -> Done | None:
         failure = effects.commit(store, task, [op for op in command.ops if not isinstance(op, OutcomeOp)])
     if command.is_running and len(command.ops) == 1:
         transitions.keep_until_stopped(store, task, needs_stack=False)
-    elif store.lock_index.by_lease:
+    elif store.leases.requests:
         release_attempt_locks(store, attempt_lease(task))
     if failure is not None:
         failures.fail_by_policy(store, task, failure, is_final=failure.code in EXCEEDED_LIMITS)
@@ -53,7 +53,7 @@ def finish(store: Store, command: Finish) -> Done | None:
     if isinstance(outcome, SetResult):
         if outcome.final_write is not None:
             workflows.record_final_write(store, task, outcome.final_write)
-        store.close_staging(task.id, "committed")
+        store.staging.decide(task.id, "committed")
         failures.succeed(store, task, outcome.result)
     elif isinstance(outcome, SetError):
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
@@ -83,7 +83,7 @@ def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome)
 
 def cancel(store: Store, command: Cancel) -> None:
     """Cancel an unfinished task. Cancelling an already cancelled task succeeds."""
-    tombstone = store.tombstones.records.get(command.task)
+    tombstone = store.history.tombstones.records.get(command.task)
     if tombstone is not None and tombstone.state is CANCELLED:
         return
     task = transitions.live_task(store, command.task)

@@ -37,7 +37,7 @@ def validate(store: Store, checkpoint: Checkpoint) -> None:
         raise Rejection("checkpoint_too_large", field="state", size=total, limit=bounds.checkpoint_bytes)
     if checksum_of(checkpoint.state) != checkpoint.checksum:
         raise Rejection("checksum", field="state")
-    if store.checkpoint_bytes + size > bounds.checkpoint_total_bytes:
+    if store.checkpoints.size_bytes + size > bounds.checkpoint_total_bytes:
         raise Rejection("too_many_bytes.checkpoints", field="state", size=size, limit=bounds.checkpoint_total_bytes)
 
 

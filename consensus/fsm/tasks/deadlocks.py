@@ -74,7 +74,7 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
     """List what a node waits for. The list is empty if the node can make progress in any other way."""
     if isinstance(node, tuple):
         return store.throttle_index.list_blocking_holders(node)
-    task, abandoned = store.tasks.records.get(node), store.abandoned.records.get(node)
+    task, abandoned = store.tasks.records.get(node), store.workflows.abandoned.records.get(node)
     if node in store.stopping.records or (abandoned is not None and abandoned.to_cancel):
         return ()
     cancelled = [] if abandoned is None else abandoned.children

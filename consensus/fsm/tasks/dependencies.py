@@ -28,22 +28,25 @@ def notify_early(store: Store, task: Task) -> None:
     Housekeeping runs after all commands of a log entry. That is too late for a claim that follows the completion of the
     task's last dependency in the same entry.
     """
-    while task.state is BLOCKED and store.early_notifications < MAX_EARLY_NOTIFICATIONS and store.notify_queue.head:
-        notify_next(store, store.tombstones.records[store.notify_queue.head[0][1]])
+    while (
+        task.state is BLOCKED
+        and store.early_notifications < MAX_EARLY_NOTIFICATIONS
+        and store.history.notify_queue.head
+    ):
+        notify_next(store, store.history.tombstones.records[store.history.notify_queue.head[0][1]])
         store.early_notifications += 1
 
 
 def notify_next(store: Store, ended: Tombstone) -> None:
     """Notify the next dependent of an ended task, or record that there are no more."""
-    store.tombstones.touch(ended.id)
-    waiting = store.dependents.get(ended.id, ())
+    waiting = store.graph.dependents.get(ended.id, ())
     position = bisect_right(waiting, ended.notified_seq)
     if position < len(waiting):
+        store.history.tombstones.touch(ended.id)
         ended.notified_seq = waiting[position]
         _notify(store, store.by_seq[ended.notified_seq], ended)
     else:
-        ended.notify_state = NotifyState.COMPLETE
-        store.notify_queue.remove((ended.end_seq, ended.id))
+        store.history.complete_notifications(ended)
         drop_if_unused(store, ended.id)
 
 
@@ -79,7 +82,7 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:
     """Mark a manually retried task as pending again for the dependent tasks that are still blocked."""
-    waiting = store.dependents.get(ended.id, ())
+    waiting = store.graph.dependents.get(ended.id, ())
     notified = len(waiting) if ended.notify_state is NotifyState.COMPLETE else bisect_right(waiting, ended.notified_seq)
     for seq in waiting[:notified]:
         task = store.by_seq[seq]

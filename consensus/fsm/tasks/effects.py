@@ -78,7 +78,7 @@ class StagedEffects(msgspec.Struct):
         self.events = [op for op in staged if isinstance(op, CustomEvent)]
 
     def _held_ticket(self, op: StagedRelease) -> LockTicket:
-        numbers = self.store.lock_index.by_lease.get(self.lease, [])
+        numbers = self.store.leases.requests.get(self.lease, [])
         ticket = find_holder(self.store, (op.kind, op.namespace, op.name), op.fence, numbers)
         if ticket is None or ticket.lease != self.lease:
             raise Rejection("not_held.owner", kind=op.kind, name=op.name, fence=op.fence)
@@ -87,7 +87,7 @@ class StagedEffects(msgspec.Struct):
     def apply(self, task: Task) -> None:
         store = self.store
         for ticket in self.releases:
-            if ticket.number in store.tickets.records:
+            if ticket.number in store.locks.tickets.records:
                 remove_ticket(store, ticket, "released")
         for arrival in self.arrivals:
             with suppress(Rejection):  # A client has already used the key for this party.

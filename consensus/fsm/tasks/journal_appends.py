@@ -191,7 +191,7 @@ def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask
 
 def _check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None:
     """Delay a repeated call until its earlier task has stopped, also if the call is cancelled and submits nothing."""
-    abandoned = store.abandoned.records.get(task.id)
+    abandoned = store.workflows.abandoned.records.get(task.id)
     stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
     for call, record in calls.items():
         if record.round and (call in store.tasks.records or call in store.stopping.records or call in stopping):

@@ -68,7 +68,7 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
             store.tasks.touch(task.id)
             task.error = replace(task.error, traceback=stack)
         return
-    tombstone = store.tombstones.records.get(attempt.task)
+    tombstone = store.history.tombstones.records.get(attempt.task)
     if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
         return
     if task.state is State.CANCELLED:
@@ -82,7 +82,7 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
 def _end(store: Store, attempt: StoppingAttempt) -> None:
     store.stopping.drop(attempt.task)
     store.throttle_index.suspect(attempt.task)
-    store.orphan(attempt_owner_id(attempt.task, attempt.fence))
+    store.leases.orphan(attempt_owner_id(attempt.task, attempt.fence))
     if attempt.call is not None:
         end_call(store, *attempt.call)
 
@@ -104,7 +104,7 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
         recover_lost_attempt(store, task, "poison" if is_poison else "peer_lost", coded("peer.lost", peer=session.peer))
     awaited = sorted([peer for peer in store.sessions.records if peer != session.peer])
     if awaited:
-        store.peer_losses.put(PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited))
+        store.peer_failures.losses.put(PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited))
     return False
 
 
@@ -118,7 +118,7 @@ def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
 
 
 def _losses_awaiting(store: Store, peer: str) -> list[PeerLoss]:
-    return [loss for _, loss in sorted(store.peer_losses.records.items()) if peer in loss.awaited]
+    return [loss for _, loss in sorted(store.peer_failures.losses.records.items()) if peer in loss.awaited]
 
 
 def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
@@ -135,10 +135,10 @@ def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
 
 
 def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
-    store.peer_losses.touch(loss.peer)
+    store.peer_failures.losses.touch(loss.peer)
     loss.awaited.remove(peer)
     if not loss.awaited:
-        store.peer_losses.drop(loss.peer)
+        store.peer_failures.losses.drop(loss.peer)
 
 
 def _uncount_loss(store: Store, task_id: TaskId) -> None:

@@ -11,7 +11,6 @@ Invariants:
   `store.tasks.touch` to mark the task as changed.
 """
 
-from bisect import bisect_left
 from collections.abc import Sequence
 
 import msgspec
@@ -37,8 +36,8 @@ def assess(store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequ
 
     The caller must already have removed the peer's session, and requeued, held or failed those tasks.
     """
-    if len(store.failures.records) >= MAX_RECORDS:
-        store.failures.drop(min(store.failures.records))
+    if len(store.peer_failures.reports.records) >= MAX_RECORDS:
+        store.peer_failures.reports.drop(min(store.peer_failures.reports.records))
     store.now.failures += 1
     requeued = [task for task in lost if task.state in (State.READY, State.SCHEDULED)]
     unserved = _unserved(store, requeued)
@@ -53,37 +52,34 @@ def assess(store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequ
         correlated=correlated,
         lost=len(lost),
         quarantined=sum(task.state is State.HELD for task in lost),
-        dependents=sum(len(store.dependents.get(task.id, ())) for task in lost),
+        dependents=sum(len(store.graph.dependents.get(task.id, ())) for task in lost),
         unserved=unserved[:MAX_UNSERVED],
         plan=plan,
         expected_ms=_estimate_recovery_ms(store, requeued) if plan == "elsewhere" else 0,
         open=sorted(task.id for task in requeued),
         recovered_elapsed=0 if requeued else store.now.elapsed,
     )
-    store.failures.put(failure)
+    store.peer_failures.reports.put(failure)
     _emit(store, "assessed", failure)
 
 
 def record_recovery(store: Store, task: Task) -> None:
     """Update a peer failure report when one of the tasks that the failure interrupted restarts or ends."""
-    number = store.recovering.pop(task.id, 0)
-    if not number:
-        return
-    failure = store.failures.records[number]
-    store.failures.touch(number)
-    del failure.open[bisect_left(failure.open, task.id)]
-    if not failure.open:
+    failure = store.peer_failures.mark_recovered(task.id)
+    if failure is not None and not failure.open:
         failure.recovered_elapsed = store.now.elapsed
         _emit(store, "recovered", failure)
 
 
 def record_return(store: Store, peer: str) -> None:
     """Record that a failed peer has opened a new session."""
-    last = max((failure.number for failure in store.failures.records.values() if failure.peer == peer), default=0)
-    if last and not store.failures.records[last].returned_elapsed:
-        store.failures.touch(last)
-        store.failures.records[last].returned_elapsed = store.now.elapsed
-        _emit(store, "returned", store.failures.records[last])
+    last = max(
+        (failure.number for failure in store.peer_failures.reports.records.values() if failure.peer == peer), default=0
+    )
+    if last and not store.peer_failures.reports.records[last].returned_elapsed:
+        store.peer_failures.reports.touch(last)
+        store.peer_failures.reports.records[last].returned_elapsed = store.now.elapsed
+        _emit(store, "returned", store.peer_failures.reports.records[last])
 
 
 def _unserved(store: Store, tasks: Sequence[Task]) -> list[str]:
@@ -116,7 +112,7 @@ def add_plan(store: Store, task: Task, planned: PlannedRecovery, action: str = "
     """Record the recovery decision for the task's latest failure. `action` is one that no strategy can choose."""
     store.tasks.touch(task.id)
     close_plan(task, "failed_again")
-    runtime, dependents = runtime_of(task), len(store.dependents.get(task.id, ()))
+    runtime, dependents = runtime_of(task), len(store.graph.dependents.get(task.id, ()))
     plan = record_from(
         planned,
         RecoveryPlan,

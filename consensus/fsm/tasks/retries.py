@@ -18,7 +18,7 @@ from quorate.consensus.protocol.commands import Done, Rejection, RetryTask
 from quorate.scheduling.model.failures import has_failed_for_caller, retry_point_of, was_retried
 from quorate.scheduling.model.retries import RetryFrom, RetryPoint, find_needed_choice
 from quorate.scheduling.model.runtime import EMPTY_RUNTIME
-from quorate.scheduling.model.task import NewTask, Task, unique_key_of
+from quorate.scheduling.model.task import NewTask, Task, UniqueKey, unique_key_of
 
 
 class RetryPlan(NamedTuple):
@@ -76,7 +76,7 @@ def _find_failed(store: Store, command: RetryTask) -> Task:
 
 def _check_stopped(store: Store, task: Task, choice: RetryFrom | None) -> None:
     """Reject the retry of a workflow while the calls that it has cancelled could still change its effect."""
-    runtime, abandoned = task.runtime or EMPTY_RUNTIME, store.abandoned.records.get(task.id)
+    runtime, abandoned = task.runtime or EMPTY_RUNTIME, store.workflows.abandoned.records.get(task.id)
     if choice == "start" and runtime.has_journal:
         # The new calls have other IDs, so they would not wait for the old ones.
         must_wait = abandoned is not None or task.id in store.stopping.records
@@ -94,25 +94,32 @@ def _check_superseded(store: Store, task: Task, command: RetryTask) -> None:
     key = unique_key_of(task)
     if key is None or task.options is None or not task.options.debounce_ms:
         return
-    seqs = [command.newest_seq, (task.runtime or EMPTY_RUNTIME).successor_seq, *store.unique_keys.get(key, ())]
-    seqs += [seq for _, seq in store.key_queues.get(key, ())]
-    for ended in store.tombstones.records.values():
-        if ended.index > command.lookup_index and (record := ended.record) and unique_key_of(record) == key:
-            seqs.append(ended.seq)  # It has ended since the proposer's lookup.
-    if max(seqs) > task.seq:
+    newest_seq = max(
+        command.newest_seq,  # The proposer has found it in the history.
+        (task.runtime or EMPTY_RUNTIME).successor_seq,
+        *store.unique_keys.iter_seqs(key),
+        *_list_ended_since(store, command.lookup_index, key),
+    )
+    if newest_seq > task.seq:
         raise Rejection("superseded_task", task=task.id)
     store.check_lookup(command.lookup_index)
+
+
+def _list_ended_since(store: Store, index: int, key: UniqueKey) -> list[int]:
+    """List the `seq` of the tasks with a unique key that have ended after a log index."""
+    ended = [tombstone.record for tombstone in store.history.tombstones.records.values() if tombstone.index > index]
+    return [task.seq for task in ended if task is not None and unique_key_of(task) == key]
 
 
 def _check_key_holders(store: Store, task: Task) -> None:
     """Reject a retry that would wait for its unique key forever, because a task with that key would wait for it."""
     key = unique_key_of(task)
-    holders = None if key is None else store.unique_keys.get(key)
+    holders = None if key is None else store.unique_keys.holders.get(key)
     if not holders:
         return
     pending, seen = [task.id], set[int]()
     while pending:
-        for seq in store.dependents.get(pending.pop(), ()):
+        for seq in store.graph.dependents.get(pending.pop(), ()):
             dependent = store.by_seq[seq]
             if seq in seen or not dependent.pending_dependencies:
                 continue
@@ -126,7 +133,9 @@ def _resolve_dependencies(store: Store, submission: submit.SubmissionPlan, task:
     copy = archive.find_copy(store, task)
     found = {finished.id: finished for finished in (*(copy.dependencies if copy else ()), *command.found)}
     for dependency in task.after:
-        if not (dependency in found or dependency in store.tasks.records or dependency in store.tombstones.records):
+        if not (
+            dependency in found or dependency in store.tasks.records or dependency in store.history.tombstones.records
+        ):
             store.check_lookup(command.lookup_index)
             raise Rejection("dependency_lost", task=task.id, dependency=dependency)
         submit.resolve_dependency(store, submission, found.get(dependency), dependency, command.lookup_index)

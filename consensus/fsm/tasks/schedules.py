@@ -298,9 +298,9 @@ def release_retry(store: Store, full_name: str) -> None:
     index = store.schedule_index
     task = store.by_seq[index.retries[full_name][0][1]]
     with store.reorder(task):
-        index.adjust_task(task, store.schedules.records, -1)
+        index.adjust_task(task, -1)
         runtime_of(task).key_turn = 0
-        index.adjust_task(task, store.schedules.records, 1)
+        index.adjust_task(task, 1)
 
 
 def _emit(store: Store, schedule: ScheduleRecord, kind: str, occurrence_ms: int, count: int = 1) -> None:

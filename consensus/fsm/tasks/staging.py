@@ -29,7 +29,9 @@ from quorate.scheduling.model.task import NewTask, TaskId, lineage_below
 def stage_batch(store: Store, command: StageBatch) -> None:
     """Validate and store the tasks of one batch, unless the attempt that staged them has lost its task."""
     parent = transitions.check_fence(store, command)
-    record = store.stagings.records.get(parent.id) or StagingRecord(parent.id, parent.fence, lineage_below(parent))
+    record = store.staging.attempts.records.get(parent.id) or StagingRecord(
+        parent.id, parent.fence, lineage_below(parent)
+    )
     if record.fence != parent.fence:
         raise Rejection("overloaded.staging", task=parent.id)
     # A peer repeats a batch whose outcome is unknown.
@@ -39,12 +41,12 @@ def stage_batch(store: Store, command: StageBatch) -> None:
     for found in plan.found.values():
         submit.restore_tombstone(store, found)
     for position, task in enumerate(tasks, start=record.next_position):
-        store.staged_tasks.put(StagedTask(parent.id, position, task))
-    store.stagings.put(replace(record, next_position=record.next_position + len(tasks)))
+        store.staging.tasks.put(StagedTask(parent.id, position, task))
+    store.staging.attempts.put(replace(record, next_position=record.next_position + len(tasks)))
 
 
 def _is_staged_by(store: Store, task: TaskId, parent: TaskId) -> bool:
-    staged = store.staged_tasks.records.get(task)
+    staged = store.staging.tasks.records.get(task)
     return staged is not None and staged.parent == parent
 
 
@@ -55,7 +57,7 @@ def _plan_batch(store: Store, command: StageBatch, tasks: Sequence[NewTask]) -> 
     for task in tasks:
         if task.signal is not None:  # No room can be reserved in the journal of its receiver.
             raise Rejection("malformed.staged_signal", field="signal")
-        if task.id in plan.new or task.id in store.staged_tasks.records:
+        if task.id in plan.new or task.id in store.staging.tasks.records:
             raise Rejection("duplicate_id.task", field="id", task=task.id)
         for dependency in task.after:
             if dependency not in plan.new and not _is_staged_by(store, dependency, command.task):
@@ -68,34 +70,34 @@ def _plan_batch(store: Store, command: StageBatch, tasks: Sequence[NewTask]) -> 
 
 def settle_next(store: Store, record: StagingRecord) -> None:
     """Create or discard the next staged task of an attempt that has ended, or record that there are no more."""
-    remaining = store.staging_index.by_parent.get(record.parent)
+    remaining = store.staging.index.by_parent.get(record.parent)
     if remaining is None:
-        store.stagings.drop(record.parent)
+        store.staging.attempts.drop(record.parent)
         return
-    staged = store.staged_tasks.records[remaining[0][1]]
+    staged = store.staging.tasks.records[remaining[0][1]]
     task = staged.task
     if record.state == "committed" and staged.original is None:
         actual = _create(store, record, task)
-        if actual != task.id and task.id in store.staging_index.needed:
-            store.staged_tasks.put(replace(staged, position=staged.position + record.next_position, original=actual))
+        if actual != task.id and task.id in store.staging.index.needed:
+            store.staging.tasks.put(replace(staged, position=staged.position + record.next_position, original=actual))
             return
-    store.staged_tasks.drop(task.id)
+    store.staging.tasks.drop(task.id)
     for needed in staged.needed:
         drop_if_unused(store, needed)
-    if task.key and (holder := store.keys.get((task.namespace, task.key))) is not None:
+    if task.key and (holder := store.tasks.keys.get((task.namespace, task.key))) is not None:
         drop_if_unused(store, holder)
 
 
 def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
     """Create a staged task. Return its ID, or that of the task of which it is a duplicate."""
-    earlier = filter(None, map(store.staged_tasks.records.get, task.after))
+    earlier = filter(None, map(store.staging.tasks.records.get, task.after))
     aliases = {staged.task.id: staged.original for staged in earlier if staged.original is not None}
     try:
         plan = submit.plan_staged_task(store, task, aliases)
     except Rejection as rejection:
         # A result from a minority partition has taken the key, or a dependency is a duplicate of a task that has left
         # the replicated state. The parent has already succeeded, so the child reports the rejection.
-        if task.id not in store.tasks.records and task.id not in store.tombstones.records:
+        if task.id not in store.tasks.records and task.id not in store.history.tombstones.records:
             bare = replace(task, key="", digest=b"", options=None, supersedes=None)
             submit.apply_submission(store, SubmissionPlan(new={task.id: bare}, is_charged=True), record.lineage)
             transitions.fail(store, store.tasks.records[task.id], error_of("submission", rejection.outcome), "")

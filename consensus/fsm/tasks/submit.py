@@ -154,7 +154,7 @@ def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId])
 
 
 def _check_admission(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...]) -> None:
-    if store.staging_index.keys:
+    if store.staging.index.keys:
         _check_staged_keys(store, tasks)
     check_limits(store, plan)
     for task in plan.with_options:
@@ -165,9 +165,9 @@ def _check_admission(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, .
 def _check_staged_keys(store: Store, tasks: tuple[NewTask, ...]) -> None:
     """Reject a task whose idempotency key a staged task has for a different request."""
     for task in tasks:
-        uses = store.staging_index.keys.get(name_submission(task.namespace, task.key), ()) if task.key else ()
+        uses = store.staging.index.keys.get(name_submission(task.namespace, task.key), ()) if task.key else ()
         for parent, digest in uses:
-            if digest != task.digest and store.stagings.records[parent].state != "discarded":
+            if digest != task.digest and store.staging.attempts.records[parent].state != "discarded":
                 raise Rejection("key_reused", field="key")
 
 
@@ -184,7 +184,7 @@ def _deduplicate(
                 raise Rejection("key_reused.task", field="key", key=task.key, task=first.id)
             _add_alias(plan, task, first.id)
             continue
-        has_ended = task.id in store.tombstones.records and task.id not in (plan.repeated or ())
+        has_ended = task.id in store.history.tombstones.records and task.id not in (plan.repeated or ())
         if task.id in plan.new or task.id in store.tasks.records or has_ended:
             raise Rejection("duplicate_id.task", field="id", task=task.id)
         if task.key:
@@ -241,10 +241,10 @@ def _first_with_key(
     store: Store, request_keys: dict[tuple[str, str], NewTask | KeyUse], task: NewTask
 ) -> Task | Tombstone | NewTask | KeyUse | None:
     key = (task.namespace, task.key)
-    known = store.keys.get(key)
+    known = store.tasks.keys.get(key)
     if known is None:
         return request_keys.get(key) or find_key_use(store, task.namespace, task.key)
-    return store.tasks.records.get(known) or store.tombstones.records[known]
+    return store.tasks.records.get(known) or store.history.tombstones.records[known]
 
 
 def _first_with_unique_key(
@@ -257,9 +257,9 @@ def _first_with_unique_key(
 
 def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
     """Return the latest unfinished task other than `ending` that has a unique key, or None."""
-    if key in store.key_queues:
-        return store.by_seq[store.key_queues[key][-1][1]].id
-    holders = (store.by_seq[seq].id for seq in reversed(store.unique_keys.get(key, ())))
+    if key in store.unique_keys.waiting:
+        return store.by_seq[store.unique_keys.waiting[key][-1][1]].id
+    holders = (store.by_seq[seq].id for seq in reversed(store.unique_keys.holders.get(key, ())))
     return next((holder for holder in holders if holder != ending), None)
 
 
@@ -292,7 +292,7 @@ def resolve_dependency(
     store: Store, plan: SubmissionPlan, found: FinishedDependency | None, task: TaskId, lookup_index: int
 ) -> None:
     """Check that a dependency is in the replicated state, or else that the proposer has `found` it in its history."""
-    if task not in store.tasks.records and task not in store.tombstones.records:
+    if task not in store.tasks.records and task not in store.history.tombstones.records:
         store.check_lookup(lookup_index)
         if found is None or found.state not in TERMINAL_STATES:
             raise Rejection("unknown_dependency", field="after", task=task)
@@ -300,7 +300,7 @@ def resolve_dependency(
 
 
 def check_limits(store: Store, plan: SubmissionPlan) -> None:
-    bounds, count = store.bounds, len(store.tasks.records) + len(store.staged_tasks.records) + len(plan.new)
+    bounds, count = store.bounds, len(store.tasks.records) + len(store.staging.tasks.records) + len(plan.new)
     if count > bounds.live_tasks and plan.new:
         raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
@@ -318,7 +318,7 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if uses_reserve and plan.repeated is None and any(store.is_workflow(task.handler) for task in plan.new.values()):
         raise Rejection("too_many_bytes.workflows", limit=bounds.live_bytes, tasks=bounds.live_tasks)
     if plan.with_options:
-        store.throttle_index.check_capacity(plan.with_options, store.staging_index.throttles)
+        store.throttle_index.check_capacity(plan.with_options, store.staging.index.throttles)
     if store.namespaces.records:
         namespaces.check_quotas(store, plan.new.values(), is_only_child=plan.is_only_child)
 
@@ -379,7 +379,7 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
     if holder.options is not None and holder.options.debounce_ms:
         store.tasks.touch(latest)
         runtime_of(holder).successor_seq = task.seq
-    if key in store.key_queues:
+    if key in store.unique_keys.waiting:
         runtime_of(task).key_turn = task.seq
 
 
@@ -413,12 +413,12 @@ def _with_declaration(store: Store, task: NewTask) -> NewTask:
 
 def restore_tombstone(store: Store, found: FinishedDependency) -> None:
     """Put an ended task's state and result back into the replicated state, for as long as a task depends on it."""
-    if found.id in store.tombstones.records:
+    if found.id in store.history.tombstones.records:
         return
     size = len(found.result or b"")
     tombstone = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"", payload_bytes=size)
     tombstone.producer = found.producer
-    store.tombstones.put(tombstone)
+    store.history.tombstones.put(tombstone)
 
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
@@ -465,13 +465,13 @@ def _find_types_digest(store: Store, new: NewTask, lineage: Lineage | None) -> b
     declared = store.declaration_of(new.handler)
     if declared is None:
         return b""
-    is_called = lineage is not None and lineage.parent in store.workflows.records
+    is_called = lineage is not None and lineage.parent in store.workflows.journals.records
     return declared.types_digest if declared.is_workflow or is_called else b""
 
 
 def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
     """Return the record of a call that a workflow makes again, with the options that the code sets now."""
-    journal = store.workflows.records.get(old.id)
+    journal = store.workflows.journals.records.get(old.id)
     return replace(
         old,
         args=old.args if journal is not None and journal.restarts else args,
@@ -500,7 +500,7 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     """
     failed_dependency = None
     for dependency in task.after:
-        tombstone = store.tombstones.records.get(dependency)
+        tombstone = store.history.tombstones.records.get(dependency)
         if tombstone is None or (tombstone.notify_state is NotifyState.PENDING and tombstone.notified_seq < task.seq):
             task.pending_dependencies += 1  # The task will be notified later.
         elif failed_dependency is None and fails_dependent(task, tombstone):
@@ -527,7 +527,7 @@ def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     runtime_of(task).was_retried = True
     task.queue, task.retry = queue_for_retry(store, task), policy_for_retry(store, task)
     task.timeout_ms, task.options = timeout_for_retry(store, task), options_for_retry(store, task)
-    if unique_key_of(task) in store.unique_keys or store.forbids_overlap(task):
+    if unique_key_of(task) in store.unique_keys.holders or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, False, "retried")) is not None:
         _fail_immediately(store, task, failed_dependency)
@@ -556,7 +556,7 @@ def find_ended(store: Store, command: RetryTask) -> Task:
         raise Rejection("not_found.purged", task=command.task)
     if task.id != command.task or not is_plausible(store, task):
         raise Rejection("malformed.history_record", field="record", task=command.task)
-    if task.key and (task.namespace, task.key) in store.keys:
+    if task.key and (task.namespace, task.key) in store.tasks.keys:
         raise Rejection("key_reused.retry", field="key", key=task.key)
     return task
 
@@ -568,13 +568,13 @@ def is_plausible(store: Store, task: Task) -> bool:
     """
     now = store.now
     is_past = 0 < task.seq <= now.seq and task.attempt <= task.fence <= now.fence and task.event_count < MAX_EVENT_COUNT
-    return is_past and store.seqs.get(task.seq) is None
+    return is_past and store.tasks.records.seqs.get(task.seq) is None
 
 
 def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> None:
     """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome."""
-    if task.id in store.tombstones.records:
-        retract_notifications(store, store.tombstones.drop(task.id))
+    if task.id in store.history.tombstones.records:
+        retract_notifications(store, store.history.tombstones.drop(task.id))
     archive.revive(store, task)
     workflows.reopen(store, task, choice)
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.

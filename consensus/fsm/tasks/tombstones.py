@@ -23,7 +23,7 @@ IDLE_DELAY_MS = 300_000
 
 
 def _lifetime_reduction_ms(store: Store) -> int:
-    return TOMBSTONE_MS - MIN_TOMBSTONE_MS if store.tombstone_bytes > store.bounds.tombstone_bytes else 0
+    return TOMBSTONE_MS - MIN_TOMBSTONE_MS if store.history.recent_bytes > store.bounds.tombstone_bytes else 0
 
 
 def expire(store: Store, _item: object) -> bool:
@@ -32,10 +32,10 @@ def expire(store: Store, _item: object) -> bool:
     A tombstone that another task still needs is deleted later. That does not count as a housekeeping step, because a
     peer that has restored a snapshot repeats it.
     """
-    tombstone = store.tombstones.records[store.tombstone_expiry.popleft()[1]]
+    tombstone = store.history.pop_oldest_tombstone()
     if tombstone.until_elapsed > store.now.elapsed:
         # Record the early expiry, because a peer that restores a snapshot rebuilds the queue from the records.
-        store.tombstones.touch(tombstone.id)
+        store.history.tombstones.touch(tombstone.id)
         tombstone.until_elapsed = store.now.elapsed
     if is_dropped := is_unused(store, tombstone):
         drop(store, tombstone)
@@ -43,19 +43,9 @@ def expire(store: Store, _item: object) -> bool:
 
 
 def next_expiry(store: Store, _item: object) -> int | None:
-    """Return the cluster monotonic time (ms) at which the next tombstone (record of an ended task) expires.
-
-    Return None if there is none. The expiry queue can still list tasks that have since been retried or purged. These
-    are skipped, because a peer that was restored from a snapshot does not list them, and all peers must agree on the
-    time.
-    """
-    while store.tombstone_expiry:
-        until, task, end_seq = store.tombstone_expiry[0]
-        tombstone = store.tombstones.records.get(task)
-        if tombstone is not None and tombstone.end_seq == end_seq:
-            return max(0, until - _lifetime_reduction_ms(store))
-        store.tombstone_expiry.popleft()
-    return None
+    """Return the cluster monotonic time at which the next tombstone expires, or None if there is none."""
+    until = store.history.find_next_tombstone_expiry()
+    return None if until is None else max(0, until - _lifetime_reduction_ms(store))
 
 
 def next_removal(store: Store, timer: tuple[int, object]) -> int:
@@ -77,19 +67,19 @@ def when_idle(next_due: Callable[[Store, Any], int | None], store: Store, item: 
 
 def drop_if_unused(store: Store, task: TaskId) -> None:
     """Delete an ended task's record (tombstone) if it has expired and no dependent task needs it."""
-    tombstone = store.tombstones.records.get(task)
+    tombstone = store.history.tombstones.records.get(task)
     if tombstone is not None and is_unused(store, tombstone):
         drop(store, tombstone)
 
 
 def is_unused(store: Store, tombstone: Tombstone) -> bool:
-    is_needed = tombstone.notify_state is NotifyState.PENDING or tombstone.id in store.dependents
-    staging = store.staging_index
+    is_needed = tombstone.notify_state is NotifyState.PENDING or tombstone.id in store.graph.dependents
+    staging = store.staging.index
     if is_needed or tombstone.id in staging.needed or staging.has_key(tombstone.namespace, tombstone.key):
         return False
     return tombstone.until_elapsed <= store.now.elapsed
 
 
 def drop(store: Store, tombstone: Tombstone) -> None:
-    store.tombstones.drop(tombstone.id)
+    store.history.tombstones.drop(tombstone.id)
     store.now.lookup_floor = max(store.now.lookup_floor, tombstone.index)

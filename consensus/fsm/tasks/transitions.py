@@ -183,7 +183,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
         start_probe(store, task)
     if store.rollouts.records or task.runtime is not None:
         assign_variants(store, task)
-    if store.recovering:
+    if store.peer_failures.recovering:
         record_recovery(store, task)
     record_event(store, task, "running", describe_resume_point(store, task.id) if store.checkpoints.records else "")
 
@@ -231,12 +231,12 @@ def stop(store: Store, task: Task) -> None:
     store.leave(task)
     if task.state is RUNNING:
         adjust_running(store, task.peer, -1)
-        if store.stagings.records:
-            store.close_staging(task.id, "discarded")
+        if store.staging.attempts.records:
+            store.staging.decide(task.id, "discarded")
         if store.breaker_index.tripped:
             end_probe(store, task)
-        if (store.lock_index.by_lease or store.value_index.by_lease) and task.id not in store.stopping.records:
-            store.orphan(attempt_lease(task))
+        if (store.leases.requests or store.leases.keys) and task.id not in store.stopping.records:
+            store.leases.orphan(attempt_lease(task))
     elif task.state is SCHEDULED:
         task.reason = ""
     task.due_ms, task.due_by_age = 0, False
@@ -313,7 +313,7 @@ def outcome_of(store: Store, task: Task) -> Ended:
     failed_calls = () if error is None else list_causes(task)
     if namespace:
         failed_calls = failed_calls[-1:]  # The caller may have no access to the calls of a workflow there.
-    record = store.workflows.records.get(task.id)
+    record = store.workflows.journals.records.get(task.id)
     has_restarted = record is not None and record.restarts > 0  # Its journal no longer shows the earlier calls.
     return Ended(
         task.id,
@@ -335,7 +335,7 @@ def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
     call: tuple[TaskId, Ended] | None = (parent, outcome)
     while call is not None:
         parent, child = call[0], call[1].call
-        record, abandoned = store.workflows.records.get(parent), store.abandoned.records.get(parent)
+        record, abandoned = store.workflows.journals.records.get(parent), store.workflows.abandoned.records.get(parent)
         is_awaited = record is not None and child in record.children
         is_earlier = record is not None and child in record.earlier_children
         if not (is_awaited or is_earlier) and (abandoned is None or child not in abandoned.children):
@@ -343,18 +343,18 @@ def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
         if withhold_outcome(store, child, call):
             return
         if record is not None and is_awaited:
-            store.workflows.touch(parent)
+            store.workflows.journals.touch(parent)
             record.children.remove(child)
             deliver(store, record, call[1])
         elif record is not None and is_earlier:
-            store.workflows.touch(parent)
+            store.workflows.journals.touch(parent)
             record.earlier_children.remove(child)
         call = None if abandoned is None else _forget_abandoned(store, abandoned, child)
 
 
 def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> bool:
     """Store an outcome with whatever a task has left running. Return False if nothing is left."""
-    for table in (store.stopping, store.abandoned):
+    for table in (store.stopping, store.workflows.abandoned):
         if task in table.records:
             table.touch(task)
             table.records[task].call = call
@@ -364,18 +364,18 @@ def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> 
 
 def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId) -> tuple[TaskId, Ended] | None:
     """Note that a child has stopped. If it was the last one, return the withheld outcome of its workflow."""
-    store.abandoned.touch(abandoned.parent)
+    store.workflows.abandoned.touch(abandoned.parent)
     store.throttle_index.suspect(abandoned.parent)
     abandoned.children = [each for each in abandoned.children if each != child]
-    return None if abandoned.children else store.abandoned.drop(abandoned.parent).call
+    return None if abandoned.children else store.workflows.abandoned.drop(abandoned.parent).call
 
 
 def live_task(store: Store, task: TaskId) -> Task:
     """Return an unfinished task, or reject the command."""
     if task in store.tasks.records:
         return store.tasks.records[task]
-    if task in store.tombstones.records:
-        raise Rejection("already_ended.task", task=task, state=store.tombstones.records[task].state)
+    if task in store.history.tombstones.records:
+        raise Rejection("already_ended.task", task=task, state=store.history.tombstones.records[task].state)
     raise Rejection("not_found.task", task=task)
 
 
@@ -409,7 +409,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     if task.lineage is not None:
         _note_caller(store, task, task.lineage.parent)
     record_event(store, task, str(state), detail)
-    if store.workflows.records or store.abandoned.records:
+    if store.workflows.journals.records or store.workflows.abandoned.records:
         hand_over_signals(store, task, state)
         journals.close(store, task, has_succeeded=state is SUCCEEDED)
         store.throttle_index.suspect(task.id)
@@ -417,16 +417,16 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
             end_call(store, task.lineage.parent, outcome_of(store, task))
     if store.checkpoints.records:
         discard_unneeded(store, task.id, state)
-    if store.recovering:
+    if store.peer_failures.recovering:
         record_recovery(store, task)
     store.tasks.drop(task.id)
     store.detach(task)
-    if store.key_queues and (unique_key := unique_key_of(task)) is not None:
+    if store.unique_keys.waiting and (unique_key := unique_key_of(task)) is not None:
         store.pass_on_unique_key(unique_key)
     dependencies = _keep_dependencies(store, task) if state is FAILED else []
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
-    _add_row(store, task, archived_blobs, PENDING if task.id in store.dependents else COMPLETE)
+    _add_row(store, task, archived_blobs, PENDING if task.id in store.graph.dependents else COMPLETE)
     for dependency in task.after:
         store.stale_priorities[dependency] = None
         drop_if_unused(store, dependency)
@@ -434,7 +434,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
 
 def _note_caller(store: Store, task: Task, parent: TaskId) -> None:
     """Record in an ending task whether a workflow waits for it, or has ended and will ask for it when it is retried."""
-    record, abandoned = journals.find_open(store, parent), store.abandoned.records.get(parent)
+    record, abandoned = journals.find_open(store, parent), store.workflows.abandoned.records.get(parent)
     is_awaited = record is not None and task.id in record.children
     is_abandoned = abandoned is not None and task.id in abandoned.children
     if task.state is FAILED and (is_awaited or is_abandoned):
@@ -445,12 +445,12 @@ def _note_caller(store: Store, task: Task, parent: TaskId) -> None:
 
 def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
     """Return the outcomes that let a failed task run, and retain the dependencies that have no such outcome yet."""
-    if task.id in store.dependents:
+    if task.id in store.graph.dependents:
         runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.
     outcomes = []
     for dependency in task.after:
         # Neither record exists if a minority partition's failure replaces the outcome of an old task.
-        unfinished, ended = store.tasks.records.get(dependency), store.tombstones.records.get(dependency)
+        unfinished, ended = store.tasks.records.get(dependency), store.history.tombstones.records.get(dependency)
         if unfinished is not None:
             store.tasks.touch(dependency)
             runtime_of(unfinished).is_needed_for_retry = True
@@ -462,7 +462,7 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
 
 def replace_row(store: Store, task: Task) -> None:
     """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
-    tombstone, old = store.tombstones.records.get(task.id), store.history_blobs.records.get(task.end_seq)
+    tombstone, old = store.history.tombstones.records.get(task.id), store.history.blob_rows.records.get(task.end_seq)
     retention.delete_rows(store, retention.footprint_of(task))
     blobs = [] if old is None else old.blobs
     if tombstone is None:
@@ -503,7 +503,7 @@ def _add_row(
         notified_seq,
         payload_bytes,
     )
-    store.tombstones.put(tombstone)
+    store.history.tombstones.put(tombstone)
     store.output.ended.append(task)
     retention.count_rows(store, retention.footprint_of(task), starts_block=not follows_archive)
     if store.blobs.records:

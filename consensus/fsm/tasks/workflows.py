@@ -76,10 +76,9 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         versions = versions_of(store.sessions.records[task.peer].info, task.handler)
         record.version = runtime.variants.version or oldest_version(versions or (FIRST_VERSION,))
         runtime.variants = runtime.variants.with_version(record.version)
-        store.namespace_counts[task.namespace].workflows += not runtime.has_journal
-        runtime.has_journal = True
+        store.mark_journal_started(task)
         journals.mark_workflow(store, task)  # Its handler may have been unknown at the submission.
-        ended = store.tombstones.records
+        ended = store.history.tombstones.records
         record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
         # The sequence number tells a task from an earlier one with the same ID.
         source = f"{task.id}/{task.seq}/{record.restarts}".encode()
@@ -140,9 +139,8 @@ def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict
             values[name] = VersionedValue(publication.value, version)
     if values != runtime.published:
         store.output.published.append(task.id)
-    store.live_bytes -= runtime.published_bytes
-    runtime.published, record.published_moments = values, moments
-    store.live_bytes += runtime.published_bytes
+    store.replace_published(task, values)
+    record.published_moments = moments
 
 
 def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) -> tuple[str, ...]:
@@ -171,7 +169,7 @@ def append_record(store: Store, record: WorkflowRecord, event: Record) -> None:
 
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
     if (record := journals.find_open(store, task.id)) is not None:
-        store.workflows.touch(task.id)
+        store.workflows.journals.touch(task.id)
         for event in write.records:
             append_record(store, record, event)
         record_status(store, task, record, write.status, advanced=True)
@@ -219,7 +217,7 @@ def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
     waited_ms = store.age - runtime.stalled_age
     task.state, task.reason = State.HELD, hold
     if (record := journals.find_open(store, task.id)) is not None:
-        store.workflows.touch(task.id)
+        store.workflows.journals.touch(task.id)
         record.waiting_for, record.hold = reason, hold
     if waited_ms < DIVERGENCE_PATIENCE_MS:
         delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
@@ -265,10 +263,9 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record.earlier_children, record.children, record.raised_type = record.all_children, [], None
     record.seen, record.signals_read, record.awaited = 0, {}, ()
     transitions.stop(store, task)
-    store.live_bytes += len(outcome.args) - len(task.args)
-    store.blob_index.count(task.id, task.args, -1)
-    store.blob_index.count(task.id, outcome.args, 1)
-    task.state, task.args, task.has_recorded_arguments = State.READY, outcome.args, True
+    store.replace_arguments(task, outcome.args)
+    task.has_recorded_arguments = True
+    task.state = State.READY
     runtime = runtime_of(task)
     runtime.position = replace(runtime.position, start_rank=0)
     transitions.end_attempt(store, task, "restarted", "")
@@ -276,7 +273,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
 
 def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) -> bool:
     """Continue a workflow whose attempt failed with an error that its function did not raise, or return False."""
-    store.workflows.touch(task.id)
+    store.workflows.journals.touch(task.id)
     store.tasks.touch(task.id)
     if error.type == TIMEOUT_ERROR_TYPE and not record.timed_out:
         record.timed_out = True
@@ -413,12 +410,8 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
 
 
 def cancel_one_abandoned(store: Store, abandoned: AbandonedChildren) -> None:
-    """Cancel one child of a workflow that has failed or was cancelled."""
-    store.abandoned.touch(abandoned.parent)  # `edit` would release the throttle for a moment, which can delete it.
-    child = store.tasks.records.get(abandoned.to_cancel.pop())
-    if not abandoned.to_cancel:
-        store.abandoning.remove(abandoned.parent)
-        store.throttle_index.suspect(abandoned.parent)
+    """Cancel one child of a workflow that has failed or was cancelled, unless the child has ended by itself."""
+    child = store.tasks.records.get(store.workflows.pop_child_to_cancel(abandoned))
     if child is not None:
         cancel(store, child, PARENT_ENDED)
 
@@ -436,7 +429,7 @@ def find_obstacle(store: Store, task: Task) -> Obstacle:
     """Return why an ended workflow cannot continue from its journal, or "" if it can or has not started."""
     if task.runtime is None or not task.runtime.has_journal:
         return ""
-    is_retained = task.id in store.workflows.records or archive.needs_restore(store, task)
+    is_retained = task.id in store.workflows.journals.records or archive.needs_restore(store, task)
     return task.runtime.retry_outlook.obstacle or ("" if is_retained else "journal_lost")
 
 
@@ -449,9 +442,9 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
     runtime.held_throttle = None
     runtime.retry_outlook = NO_OUTLOOK
     runtime.position = replace(runtime.position, start_rank=0)
-    record = store.workflows.records.get(task.id)
+    record = store.workflows.journals.records.get(task.id)
     if record is not None:
-        with store.workflows.edit(record):
+        with store.workflows.journals.edit(record):
             record.is_closed = record.timed_out = record.has_started = False
             record.has_choice = choice is not None
         if runtime.summary.dropped_signals:

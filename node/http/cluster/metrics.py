@@ -23,7 +23,7 @@ from prometheus_client.registry import Collector
 
 from quorate.api import cluster as api
 from quorate.consensus.execution.placement import NO_LOAD
-from quorate.consensus.fsm.store.store import PARKED_REASONS
+from quorate.consensus.fsm.store.task_indexes import PARKED_REASONS
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.status import PeerStatus

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Collection
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -240,7 +241,7 @@ def queued_tombstones(machine: StateMachine) -> list[TaskId]:
 
     A task is left out if its record has since been deleted or replaced, or has already expired.
     """
-    entries = [(machine.tombstones.get(task), end_seq) for _, task, end_seq in machine._store.tombstone_expiry]
+    entries = [(machine.tombstones.get(task), end_seq) for _, task, end_seq in machine._store.history.tombstone_expiry]
     return [
         tombstone.id
         for tombstone, end_seq in entries
@@ -261,25 +262,31 @@ def is_due(machine: StateMachine, elapsed: int, scheduling_ms: int) -> bool:
 
 
 INDEXES = (
-    "abandoning",
-    "barrier_index",
+    "workflows.abandoning",
+    "barriers.index",
     "blob_index",
     "breaker_index",
-    "checkpoint_bytes",
-    "children",
-    "conflict_index",
-    "copy_expiry",
-    "descendants",
-    "history_index",
-    "lock_index",
-    "notify_queue",
-    "recent_expiry",
-    "recent_names",
+    "checkpoints.size_bytes",
+    "graph.children",
+    "reconciliation.index",
+    "history.copy_expiry",
+    "graph.descendants",
+    "history.index",
+    "locks.index",
+    "history.notify_queue",
+    "history.recent_expiry",
+    "history.recent_names",
     "resource_usage",
     "schedule_index",
-    "staging_index",
-    "update_index",
-    "value_index",
+    "staging.index",
+    "workflows.update_index",
+    "values.size_bytes",
+    "values.keys",
+    "values.expiring",
+    "leases.requests",
+    "leases.keys",
+    "leases.orphaned_requests",
+    "leases.orphaned_keys",
 )
 
 
@@ -322,20 +329,28 @@ def check_journals(machine: StateMachine) -> None:
     store = machine._store
 
     def is_pending(child: TaskId) -> bool:
-        return child in machine.tasks or child in machine.stopping or child in store.abandoned.records
+        return child in machine.tasks or child in machine.stopping or child in store.workflows.abandoned.records
 
-    assert all(each.children and all(map(is_pending, each.children)) for each in store.abandoned.records.values())
-    records = store.workflows.records.values()
-    assert set(store.journal_chunks.records) == {(one.task, number) for one in records for number in range(one.chunks)}
+    assert all(
+        each.children and all(map(is_pending, each.children)) for each in store.workflows.abandoned.records.values()
+    )
+    records = store.workflows.journals.records.values()
+    assert set(store.workflows.chunks.records) == {
+        (one.task, number) for one in records for number in range(one.chunks)
+    }
     for record in records:
         entries = machine.workflows.read(record.task, 0, 1 << 40).entries
         assert (record.length, record.size_bytes) == (len(entries), sum([len(canonical(one)) for one in entries]))
-        is_copy = record.is_closed and record.task in store.archive_copies.records
+        is_copy = record.is_closed and record.task in store.history.archive_copies.records
         assert is_copy or record.task in machine.tasks, "the journal of an ended task is open, or never expires"
         assert all(map(is_pending, record.children))
-        backlog = [each.size_bytes for each in store.backlog_signals.records.values() if each.backlog == record.backlog]
+        backlog = [
+            each.size_bytes
+            for each in store.workflows.backlog_signals.records.values()
+            if each.backlog == record.backlog
+        ]
         assert (record.backlog_signals, record.backlog_bytes) == (len(backlog), sum(backlog))
-    assert sum([record.backlog_signals for record in records]) == len(store.backlog_signals.records)
+    assert sum([record.backlog_signals for record in records]) == len(store.workflows.backlog_signals.records)
 
 
 def check_claimable(machine: StateMachine) -> None:
@@ -363,34 +378,36 @@ def check_invariants(machine: StateMachine) -> None:
     rebuilt = copy_of(machine)
     assert rebuilt.dump() == machine.dump()
     restored = rebuilt._store
-    assert list(restored.seqs.above(0)) == list(store.seqs.above(0))
+    assert list(restored.tasks.records.seqs.above(0)) == list(store.tasks.records.seqs.above(0))
     records: list[Task | Tombstone] = [*machine.tasks.values(), *machine.tombstones.values()]
     assert all(task.state == "scheduled" for task in machine.tasks.values() if task.reason == "retrying")
     keyed = [record for record in records if record.key]
-    for keys in (store.keys, restored.keys):
+    for keys in (store.tasks.keys, restored.tasks.keys):
         assert len(keys) == len(keyed)
         assert [keys.get((record.namespace, record.key)) for record in keyed] == [record.id for record in keyed]
     for derived in (
-        "unique_keys",
+        "unique_keys.holders",
         "stopping_counts",
-        "stopping_in",
-        "dependents",
-        "held_by_root",
+        "_stopping_in",
+        "graph.dependents",
+        "held.by_root",
         "namespace_counts",
         "live_bytes",
-        "tombstone_bytes",
+        "history.recent_bytes",
     ):
-        assert getattr(restored, derived) == getattr(store, derived), derived
+        assert attrgetter(derived)(restored) == attrgetter(derived)(store), derived
     for index in INDEXES:
-        assert dump_index(getattr(restored, index)) == dump_index(getattr(store, index)), index
+        assert dump_index(attrgetter(index)(restored)) == dump_index(attrgetter(index)(store)), index
     check_journals(machine)
-    assert store.staging_index.by_parent.keys() <= store.stagings.records.keys()
-    for staging in store.stagings.records.values():
-        assert (staging.state == "open") is store.is_alive(f"{staging.parent}.{staging.fence}")
-    assert all(task in machine.tasks or task in store.archive_copies.records for task in store.checkpoints.records)
-    assert not any(task in machine.tasks for task in store.archive_copies.records)
-    assert restored.parked == store.parked
-    assert restored.recovering == store.recovering
+    assert store.staging.index.by_parent.keys() <= store.staging.attempts.records.keys()
+    for staging in store.staging.attempts.records.values():
+        assert (staging.state == "open") is store.leases.is_alive(f"{staging.parent}.{staging.fence}")
+    assert all(
+        task in machine.tasks or task in store.history.archive_copies.records for task in store.checkpoints.records
+    )
+    assert not any(task in machine.tasks for task in store.history.archive_copies.records)
+    assert restored.held.parked == store.held.parked
+    assert restored.peer_failures.recovering == store.peer_failures.recovering
     assert queued_tombstones(rebuilt) == queued_tombstones(machine)
     assert {peer: set(held) for peer, held in restored.running.items()} == {
         peer: set(held) for peer, held in store.running.items()

@@ -48,10 +48,10 @@ def keep_blobs_of_purged_tasks(patch: Patcher) -> None:
     """Keep the references of a purged task until its retention period ends."""
 
     def delete_rows_only(store: Store, footprint: Footprint) -> None:
-        references = store.history_blobs.records.get(footprint.last_seq)
+        references = store.history.blob_rows.records.get(footprint.last_seq)
         retention.delete_rows(store, footprint)
         if references is not None:
-            store.history_blobs.put(references)
+            store.history.blob_rows.put(references)
 
     patch.setattr(actions, "delete_rows", delete_rows_only)
 

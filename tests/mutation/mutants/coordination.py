@@ -45,9 +45,9 @@ def release_without_fence_check(patch: Patcher) -> None:
     """Let a delayed release request free a lock that the same owner has since acquired again."""
 
     def held(store: Store, command: Release | Proclaim) -> LockTicket:
-        for number in store.lock_index.holders.get((command.kind, command.namespace, command.name), ()):
-            if store.tickets.records[number].party == (command.lease, command.owner):
-                return store.tickets.records[number]
+        for number in store.locks.index.holders.get((command.kind, command.namespace, command.name), ()):
+            if store.locks.tickets.records[number].party == (command.lease, command.owner):
+                return store.locks.tickets.records[number]
         raise Rejection("not_held.lock", kind=command.kind, name=command.name)
 
     patch.setattr(locks, "_held_ticket", held)
@@ -57,10 +57,10 @@ def grant_locks_in_lifo_order(patch: Patcher) -> None:
     """Grant a lock to the newest waiter instead of the oldest."""
 
     def last_waiter(store: Store, address: Address) -> LockTicket | None:
-        waiters, primitive = store.lock_index.waiters.get(address), store.primitives.records.get(address)
+        waiters, primitive = store.locks.index.waiters.get(address), store.locks.primitives.records.get(address)
         if waiters is None or primitive is None or primitive.delayed_until:
             return None
-        ticket = store.tickets.records[waiters[-1][1]]
+        ticket = store.locks.tickets.records[waiters[-1][1]]
         return ticket if wait_queues._fits(store, primitive, ticket.share) else None
 
     patch.setattr(wait_queues, "next_grantable", last_waiter)
@@ -72,7 +72,7 @@ def skip_next_waiter_on_release(patch: Patcher) -> None:
 
     def close(store: Store, primitive: Primitive) -> None:
         close_if_idle(store, primitive)
-        store.lock_index.grantable.include(primitive.address, False)
+        store.locks.index.grantable.include(primitive.address, False)
 
     patch.setattr(wait_queues, "close_if_idle", close)
 
@@ -81,7 +81,7 @@ def keep_locks_of_expired_sessions(patch: Patcher) -> None:
     """Keep the locks of a session after it ends."""
 
     def keep(store: Store, number: int) -> None:
-        store.lock_index.orphans.remove(number)
+        store.leases.orphaned_requests.remove(number)
 
     replace_job(patch, "lock_index.orphans.head", step=keep)
 
@@ -101,7 +101,7 @@ def count_duplicate_barrier_arrivals(patch: Patcher) -> None:
     original = barriers._replay_result
 
     def count_again(store: Store, known: BarrierArrival, key: str) -> Applied:
-        generation = store.generations.records[known.generation]
+        generation = store.barriers.generations.records[known.generation]
         if generation.state == "open":
             barriers._count(store, generation, 1)
         return original(store, known, key)
@@ -115,7 +115,7 @@ def open_barrier_exit_early(patch: Patcher) -> None:
 
     def mutated(store: Store, entered: BarrierGeneration) -> None:
         original(store, entered)
-        store.generations.records[entered.exit_generation].parties = 1
+        store.barriers.generations.records[entered.exit_generation].parties = 1
 
     patch.setattr(barriers, "_open_exit", mutated)
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm import dispatch, housekeeping
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.resources import kv
+from quorate.consensus.fsm.store.attempts import StagingTables
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import actions, checkpoint_retention, checkpoints, effects, tombstones, transitions
 from quorate.consensus.protocol.commands import Applied, Rejection, SaveCheckpoint
@@ -54,14 +55,14 @@ def forget_parent_of_staged_tasks(patch: Patcher) -> None:
 
 def discard_batches_of_successful_attempt(patch: Patcher) -> None:
     """Discard the tasks that an attempt has staged in batches, even if its result commits."""
-    close = Store.close_staging
-    patch.setattr(Store, "close_staging", lambda store, task, _state: close(store, task, "discarded"))
+    close = StagingTables.decide
+    patch.setattr(StagingTables, "decide", lambda staging, task, _state: close(staging, task, "discarded"))
 
 
 def create_batches_of_failed_attempt(patch: Patcher) -> None:
     """Create the tasks that an attempt has staged in batches, however it ends."""
-    close = Store.close_staging
-    patch.setattr(Store, "close_staging", lambda store, task, _state: close(store, task, "committed"))
+    close = StagingTables.decide
+    patch.setattr(StagingTables, "decide", lambda staging, task, _state: close(staging, task, "committed"))
 
 
 def record_parent_as_root(patch: Patcher) -> None:
@@ -123,7 +124,7 @@ def keep_key_of_purged_task(patch: Patcher) -> None:
     def drop_but_for_its_key(store: Store, tombstone: Tombstone) -> None:
         drop(store, tombstone)
         if tombstone.key:
-            store.tombstones.put(tombstone)
+            store.history.tombstones.put(tombstone)
 
     patch.setattr(actions, "drop", drop_but_for_its_key)
 

@@ -109,7 +109,7 @@ def expire_reopened_client_session(patch: Patcher) -> None:
     expire = sessions.expire
 
     def mutated(store: Store, expiry: Expiry) -> None:
-        live = [store.client_sessions.records.get(reference.id) for reference in expiry.clients]
+        live = [store.leases.client_sessions.records.get(reference.id) for reference in expiry.clients]
         clients = tuple(SessionRef(session.id, session.opened_index) for session in live if session is not None)
         expire(store, replace(expiry, clients=clients))
 
@@ -133,9 +133,9 @@ def expire_reopened_session_that_holds_a_lock(patch: Patcher) -> None:
     expire = sessions.expire
 
     def mutated(store: Store, expiry: Expiry) -> None:
-        records = store.client_sessions.records
+        records = store.leases.client_sessions.records
         clients = tuple(
-            SessionRef(client.id, records[client.id].opened_index) if store.lease_in_use(client.id) else client
+            SessionRef(client.id, records[client.id].opened_index) if store.leases.owns_anything(client.id) else client
             for client in expiry.clients
         )
         expire(store, replace(expiry, clients=clients))

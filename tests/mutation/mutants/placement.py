@@ -8,6 +8,7 @@ from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.queries.claimable import ClaimableTasks
 from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.records.resources import PauseRecord
+from quorate.consensus.fsm.store.changes import ScopeChanges
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import claims, leases, transitions
 from quorate.consensus.protocol.commands import PeerDescriptor, WithdrawClaim
@@ -66,13 +67,13 @@ def claim_ahead_of_tasks_behind_a_quota(patch: Patcher) -> None:
 
 def overlook_lifted_pauses(patch: Patcher) -> None:
     """Keep counting the tasks of a queue, handler or peer as unable to run after it has been resumed."""
-    index_pause = Store._index_pause
+    index_pause = ScopeChanges.note_pause
 
-    def ignore_removal(self: Store, pause: PauseRecord, change: int) -> None:
+    def ignore_removal(self: ScopeChanges, pause: PauseRecord, change: int) -> None:
         if change > 0:
             index_pause(self, pause, change)
 
-    patch.setattr(Store, "_index_pause", ignore_removal)
+    patch.setattr(ScopeChanges, "note_pause", ignore_removal)
 
 
 def unblock_claimed_tasks(patch: Patcher) -> None:

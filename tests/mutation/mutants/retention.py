@@ -46,7 +46,7 @@ def expire_oldest_rows_of_any_namespace(patch: Patcher) -> None:
     evict_block = retention._evict_block
 
     def evict_oldest(store: Store, largest: HistoryShare, limit: CapacityLimit) -> None:
-        shares = [s for s in store.history_shares.records.values() if s.blocks and s.is_failure == largest.is_failure]
+        shares = [s for s in store.history.shares.records.values() if s.blocks and s.is_failure == largest.is_failure]
         evict_block(store, min(shares, key=lambda share: share.blocks[0].first_seq), limit)
 
     patch.setattr(retention, "_evict_block", evict_oldest)

@@ -53,7 +53,7 @@ def append_without_fence_check(patch: Patcher) -> None:
     def mutated(store: Store, command: AppendJournal) -> Done:
         task = store.tasks.records.get(command.task)
         if task is not None and task.fence != command.fence:
-            command = replace(command, fence=task.fence, number=store.workflows.records[task.id].next_number)
+            command = replace(command, fence=task.fence, number=store.workflows.journals.records[task.id].next_number)
         return journal_appends.append(store, command)
 
     patch.setitem(dispatch.APPLY, AppendJournal, mutated)
@@ -144,7 +144,9 @@ def suspend_despite_unseen_entries(patch: Patcher) -> None:
 
     def mutated(store: Store, task: Task, outcome: Suspend) -> None:
         if not outcome.hold:  # A task without a journal can be held too.
-            outcome = replace(outcome, status=replace(outcome.status, seen=store.workflows.records[task.id].length))
+            outcome = replace(
+                outcome, status=replace(outcome.status, seen=store.workflows.journals.records[task.id].length)
+            )
         suspend(store, task, outcome)
 
     patch.setattr(workflows, "suspend", mutated)
@@ -165,7 +167,7 @@ def apply_resent_write_again(patch: Patcher) -> None:
     """Apply a write again if it arrives after a later one of the same attempt."""
 
     def mutated(store: Store, command: AppendJournal) -> Done:
-        record = store.workflows.records.get(command.task)
+        record = store.workflows.journals.records.get(command.task)
         if record is not None and command.number < record.next_number - 1:
             command = replace(command, number=record.next_number)
         return journal_appends.append(store, command)
@@ -255,7 +257,7 @@ def keep_bytes_of_replaced_journal(patch: Patcher) -> None:
     replace_entries = journals.replace_entries
 
     def mutated(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
-        store.live_bytes += record.size_bytes
+        store.workflows.live_bytes += record.size_bytes
         replace_entries(store, record, entries)
 
     patch.setattr(journals, "replace_entries", mutated)
@@ -291,7 +293,7 @@ def keep_published_moments_on_restart(patch: Patcher) -> None:
     restart = workflows.restart
 
     def mutated(store: Store, task: Task, outcome: Restart) -> None:
-        record = store.workflows.records[task.id]
+        record = store.workflows.journals.records[task.id]
         moments = record.published_moments
         restart(store, task, outcome)
         record.published_moments = moments
@@ -343,7 +345,7 @@ def resume_after_any_attempt(patch: Patcher) -> None:
 
     def mutated(store: Store, task: Task) -> None:
         begin_attempt(store, task)
-        store.workflows.records[task.id].cached_fence = task.fence
+        store.workflows.journals.records[task.id].cached_fence = task.fence
 
     patch.setattr(workflows, "begin_attempt", mutated)
 
@@ -430,7 +432,7 @@ def keep_cancellation_on_retry(patch: Patcher) -> None:
     reopen = workflows.reopen
 
     def mutated(store: Store, task: Task, choice: RetryFrom | None) -> None:
-        record = store.workflows.records.get(task.id)
+        record = store.workflows.journals.records.get(task.id)
         cancellation = None if record is None else record.cancellation
         reopen(store, task, choice)
         if record is not None:

@@ -89,7 +89,7 @@ def test_crash_between_batches_neither_loses_nor_repeats_a_task(victim: str) -> 
     assert wait_for_reply(world, reply)
     children = [derive(reply.task, number) for number in range(9)]
     observer = running(world, others(world, leader)[1])
-    staged = observer.machine._store.staged_tasks.records
+    staged = observer.machine._store.staging.tasks.records
     assert world.run_until(lambda: children[2] in staged, 10.0)
     assert children[-1] not in staged
     assert not any(map(observer.find, children))

@@ -163,8 +163,8 @@ def test_barrier_records_are_deleted_after_retention(log: LogHarness) -> None:
     log.wait(RETENTION_MS - 2)
     assert arrive(log, "a", lease="")[1] == "passed"
     log.wait(2)
-    assert not log.machine._store.generations.records
-    assert not log.machine._store.arrivals.records
+    assert not log.machine._store.barriers.generations.records
+    assert not log.machine._store.barriers.arrivals.records
     assert arrive(log, "a", lease="")[1] == "open"
 
 
@@ -172,8 +172,8 @@ def test_cyclic_barrier_retains_only_latest_generation(log: LogHarness) -> None:
     for cycle in range(30):
         for party in "abc":
             arrive(log, party, key=str(cycle))
-    assert len(log.machine._store.generations.records) == 1
-    assert len(log.machine._store.arrivals.records) == 3
+    assert len(log.machine._store.barriers.generations.records) == 1
+    assert len(log.machine._store.barriers.arrivals.records) == 3
     check_invariants(log.machine)
 
 
@@ -205,7 +205,7 @@ def test_double_barrier_breaks_if_party_loses_its_session_between_entering_and_l
     assert arrive(log, "c", style="double") == (number, "passed"), "the entry outcome must not change"
     check_invariants(log.machine)
     log.wait(RETENTION_MS + 1)
-    assert not log.machine._store.generations.records
+    assert not log.machine._store.barriers.generations.records
 
 
 def test_double_barrier_with_shrink_policy_lets_survivors_leave_after_a_party_dies(log: LogHarness) -> None:
@@ -254,14 +254,14 @@ def test_large_barrier_releases_all_parties_at_once_and_is_deleted_in_batches(lo
     for start in range(0, parties, 1_000):
         log.entry([log.op(arrive_command(f"p{n}", parties, lease="")) for n in range(start, start + 1_000)])
     assert log.kinds() == ["passed"]
-    left = len(log.machine._store.arrivals.records)
+    left = len(log.machine._store.barriers.arrivals.records)
     log.wait(RETENTION_MS)
     assert left == parties
-    assert len(log.machine._store.arrivals.records) >= parties - 1_000
+    assert len(log.machine._store.barriers.arrivals.records) >= parties - 1_000
     assert is_due(log.machine, log.elapsed, log.wall_ms)
     for _ in range(10):
         log.wait(1)
-    assert not log.machine._store.generations.records
+    assert not log.machine._store.barriers.generations.records
 
 
 def test_closed_session_is_kept_until_its_arrivals_are_removed_from_all_barriers(log: LogHarness) -> None:

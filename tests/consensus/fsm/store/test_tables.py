@@ -7,7 +7,8 @@ from collections.abc import Hashable
 
 import pytest
 
-from quorate.consensus.fsm.store.tables import AnyTable
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import AnyTable, StateTable
 from tests.consensus.fsm.harness import hash_of, hash_of_all
 from tests.consensus.fsm.traffic.generator import Traffic
 
@@ -42,3 +43,10 @@ def watch_touches(table: AnyTable, changed_before: list[tuple[str, Hashable]]) -
         original_touch(key)
 
     table.touch = touch
+
+
+def test_every_table_of_the_store_has_a_stored_name() -> None:
+    store = Store()
+    owners = [store, *[member for member in vars(store).values() if hasattr(member, "__dict__")]]
+    tables = {member for owner in owners for member in vars(owner).values() if isinstance(member, StateTable)}
+    assert tables == set(store.tables.values()), "list each table once in `Store._list_tables`"

@@ -128,7 +128,7 @@ def test_tasks_running_on_a_peer_are_suspected_as_poison_when_only_that_peer_cra
     log = three()
     lose(log, "a")
     assert [log.task(number).peer_failures for number in (1, 2, 3)] == [1, 0, 0]
-    assert not log.machine._store.peer_losses.records, "the other peers have been active since"
+    assert not log.machine._store.peer_failures.losses.records, "the other peers have been active since"
     check_invariants(log.machine)
 
 

@@ -109,6 +109,6 @@ def test_only_recent_failures_are_retained() -> None:
     for incarnation in range(2, MAX_RECORDS + 3):
         log.open("a", incarnation)
     assert sorted(log.machine.failures) == list(range(2, MAX_RECORDS + 2))
-    assert copy_of(log.machine)._store.recovering == log.machine._store.recovering == {}
+    assert copy_of(log.machine)._store.peer_failures.recovering == log.machine._store.peer_failures.recovering == {}
     log.claim(1, "a", MAX_RECORDS + 2)
     check_invariants(log.machine)

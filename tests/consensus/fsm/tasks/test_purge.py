@@ -135,7 +135,7 @@ def test_state_machine_stops_tracking_purged_tasks_once_they_are_past_history_re
     store.now.end_seq += rows
     ends = ended(log, 4, 2)
     purge(log, (2, ends[2]))
-    assert list(store.purged.records) == [ends[2] // PURGED_BLOCK_SIZE]
+    assert list(store.history.purged.records) == [ends[2] // PURGED_BLOCK_SIZE]
     assert purge(log, (3, 5)) == ["not_found"], "outside history retention"
 
 
@@ -153,7 +153,7 @@ def test_old_failure_keeps_only_the_block_of_the_bitmap_that_marks_it(is_failure
         store.now.end_seq += PURGED_BLOCK_SIZE
         ends = ended(log, number + 1, number)
         assert purge(log, (number, ends[number])) == [""]
-    assert sorted(store.purged.records) == ([0, 3] if is_failure_purged else [3])
+    assert sorted(store.history.purged.records) == ([0, 3] if is_failure_purged else [3])
 
 
 @given(st.lists(st.sets(st.integers(1, 60), max_size=12), max_size=6))

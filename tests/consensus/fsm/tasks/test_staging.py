@@ -47,8 +47,8 @@ def batch(log: LogHarness, *tasks: NewTask, found: tuple[FinishedDependency, ...
 
 def assert_settled(log: LogHarness) -> None:
     check_invariants(log.machine)
-    assert not log.machine._store.stagings.records
-    assert not log.machine._store.staged_tasks.records
+    assert not log.machine._store.staging.attempts.records
+    assert not log.machine._store.staging.tasks.records
 
 
 def test_tasks_are_created_in_order_and_within_the_budget_after_the_result(

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from quorate.consensus.execution.planner import find_successors
 from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.store import journals
-from quorate.consensus.fsm.store.journals import CHUNK_BYTES
+from quorate.consensus.fsm.store.workflows import CHUNK_BYTES
 from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import (
     Cancel,

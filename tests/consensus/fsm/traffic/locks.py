@@ -46,7 +46,7 @@ def coordination_command(rng: Random, machine: StateMachine) -> Command:
         return _value(rng, client, machine.index)
     if kind == "a":
         return _acquire(rng, _lease(rng, machine, client))
-    tickets = sorted(machine._store.tickets.records.items())
+    tickets = sorted(machine._store.locks.tickets.records.items())
     if not tickets:
         return OpenClientSession(client, 5_000)
     ticket = rng.choice(tickets)[1]

@@ -51,7 +51,7 @@ def workflow_command(rng: Random, machine: StateMachine, new_task: Callable[[], 
     """Treat any task as a workflow, which it becomes with its first append."""
     running = [task for peer in sorted(machine.sessions) for task in machine.running_on(peer)]
     running.sort(key=lambda task: task.seq)
-    known = sorted(machine._store.workflows.records) or [TaskId("")]
+    known = sorted(machine._store.workflows.journals.records) or [TaskId("")]
     if running and rng.random() < 0.7:
         task = rng.choice([task for task in running if task.id in known] or running)
         length = machine.workflows.read(task.id, 1 << 20).length

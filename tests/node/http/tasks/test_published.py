@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from quorate.consensus.fsm.recovery import start_recovered_cluster
-from quorate.consensus.fsm.store import journals
 from quorate.consensus.protocol.commands import AppendJournal, Cancel
 from quorate.consensus.protocol.commands.entry import RecoveryEntry
 from quorate.node.http.settings import HttpSettings
@@ -79,7 +78,7 @@ async def test_invalid_parameter_is_named(site: Site, task: TaskId, field: str, 
 
 async def test_values_outlive_the_journal(site: Site, task: TaskId) -> None:
     site.peer._apply(Cancel(task, force=True))
-    journals.drop(site.peer.machine._store, task)
+    site.peer.machine._store.workflows.drop_journal(task)
     values = {"stage": {"value": "new", "version": 1}}
     assert (await site.get(f"/v1/tasks/{task}/published"))[1]["values"] == values
     assert (await site.get(f"/v1/tasks/{task}"))[1]["workflow"]["published"] == values

@@ -1,0 +1,121 @@
+"""In-memory indexes of the unfinished tasks by their unique keys, relatives and holds. They are rebuilt on restore.
+
+Each `adjust` method adds a task if `change` is 1, and removes it if `change` is -1. Only `Store` calls them.
+"""
+
+from array import array
+from bisect import bisect_left, insort
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from quorate.consensus.fsm.records.sorted_index import Groups, LargeGroups
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, is_held
+from quorate.scheduling.model.task import Lineage, Task, TaskId, UniqueKey, unique_key_of
+
+PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full", "deadlocked", *RETRIED_HOLDS})
+"""The reasons for which the cluster, rather than a client, holds a task."""
+
+
+class UniqueKeys:
+    """The unfinished tasks that have each unique key.
+
+    Invariant: a task with a unique key is in `waiting` if it has a `key_turn`, and otherwise in `holders`.
+    """
+
+    def __init__(self) -> None:
+        self.holders: Groups[UniqueKey, int] = Groups()
+        """The `seq` of the tasks that have each key now.
+
+        A key has two holders while a debounced task waits for the previous one, while a handler's result replaces its
+        own task, or if a result from a minority partition revives an ended task.
+        """
+        self.waiting: LargeGroups[UniqueKey, tuple[int, int]] = LargeGroups()
+        """The `key_turn` and `seq` of the tasks that wait until their key has no holder."""
+
+    def adjust(self, task: Task, change: int) -> None:
+        key = unique_key_of(task)
+        if key is None:
+            return
+        if task.key_turn:
+            self.waiting.adjust(key, (task.key_turn, task.seq), change)
+        else:
+            self.holders.adjust(key, task.seq, change)
+
+    def iter_seqs(self, key: UniqueKey) -> Iterator[int]:
+        """Yield the `seq` of the holders of a key, and then that of the waiting tasks in their order."""
+        yield from self.holders.get(key, ())
+        for _, seq in self.waiting.get(key, ()):
+            yield seq
+
+    def find_next_holder(self, key: UniqueKey) -> int | None:
+        """Return the `seq` of the first task that waits for a key, if the key has no holder."""
+        if key in self.holders or key not in self.waiting:
+            return None
+        _, seq = self.waiting[key][0]
+        return seq
+
+
+class TaskGraph:
+    """For any task, which may have ended, the sorted `seq` of the unfinished tasks that refer to it.
+
+    Invariant: a task without such tasks has no entry, so `task in graph.dependents` says whether it is still needed.
+    """
+
+    def __init__(self, tasks: Mapping[TaskId, Task]) -> None:
+        self._tasks = tasks
+        self.dependents: dict[TaskId, array[int]] = {}
+        """The tasks that list it in `after`. An array takes less memory than a list, which matters in long chains."""
+        self.children: LargeGroups[TaskId, int] = LargeGroups()
+        """The tasks whose parent it is."""
+        self.descendants: LargeGroups[TaskId, int] = LargeGroups()
+        """The tasks whose root it is."""
+
+    def adjust_lineage(self, lineage: Lineage, seq: int, change: int) -> None:
+        self.children.adjust(lineage.parent, seq, change)
+        self.descendants.adjust(lineage.root, seq, change)
+
+    def adjust_dependent(self, task: Task, change: int) -> None:
+        for dependency in task.after:
+            seqs = self.dependents.get(dependency)
+            if seqs is None:
+                # Using the dependency's own ID string as the key avoids keeping a second copy of it in memory.
+                unfinished = self._tasks.get(dependency)
+                self.dependents[dependency if unfinished is None else unfinished.id] = array("q", (task.seq,))
+            elif change > 0 and seqs[-1] < task.seq:
+                seqs.append(task.seq)
+            elif change > 0:
+                insort(seqs, task.seq)  # A retried task keeps its old `seq`.
+            elif len(seqs) > 1:
+                del seqs[bisect_left(seqs, task.seq)]
+            else:
+                del self.dependents[dependency]
+
+
+class HeldTasks:
+    """The `reason` of each task for which `is_held` is true.
+
+    Invariant: no group is empty, so both indexes are empty while nothing is held.
+    """
+
+    def __init__(self) -> None:
+        self.parked: dict[str, dict[TaskId, str]] = {}
+        """The tasks that the cluster has held for one of the `PARKED_REASONS`, by namespace."""
+        self.by_root: dict[str, dict[TaskId, str]] = {}
+        """The tasks that have a parent or a schedule, by the ID of their root. These may keep other work waiting."""
+
+    def adjust(self, task: Task, change: int) -> None:
+        reason = task.reason if change > 0 and is_held(task) else None
+        if change < 0 or task.reason in PARKED_REASONS:
+            set_in_group(self.parked, task.namespace, task.id, reason)
+        if task.lineage is not None:
+            set_in_group(self.by_root, task.lineage.root, task.id, reason)
+        elif task.schedule:
+            set_in_group(self.by_root, task.id, task.id, reason)
+
+
+def set_in_group(index: dict[str, dict[TaskId, Any]], group: str, task: TaskId, value: object) -> None:
+    """Set a task's value in a group, or remove it if `value` is None. Empty groups are deleted."""
+    if value is not None:
+        index.setdefault(group, {})[task] = value
+    elif (tasks := index.get(group)) and tasks.pop(task, None) is not None and not tasks:
+        del index[group]
