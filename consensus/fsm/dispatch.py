@@ -8,17 +8,16 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes
+from quorate.consensus.fsm.history import archive, purge, retention
 from quorate.consensus.fsm.idempotency import apply_once
 from quorate.consensus.fsm.reconciliation.conflict_policies import resolve
 from quorate.consensus.fsm.reconciliation.upload import reconcile
 from quorate.consensus.fsm.resources import blobs, breakers, configs, join_tokens, kv, rollouts, shards
 from quorate.consensus.fsm.resources.namespaces import set_namespace
 from quorate.consensus.fsm.resources.pauses import pause, resume
-from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import (
-    actions,
     attempts,
     checkpoints,
     claims,
@@ -28,8 +27,8 @@ from quorate.consensus.fsm.tasks import (
     schedules,
     staging,
     submit,
-    workflows,
 )
+from quorate.consensus.fsm.workflows import signals
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.commands import (
     Acquire,
@@ -139,11 +138,11 @@ APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
     commands.MakeReady: attempts.make_ready,
     commands.RetryTask: retries.retry,
     commands.RestoreArchive: archive.restore,
-    commands.PurgeTasks: actions.purge,
-    commands.PurgeRecords: actions.purge_records,
-    commands.SetPriority: actions.set_priority,
+    commands.PurgeTasks: purge.purge,
+    commands.PurgeRecords: purge.purge_records,
+    commands.SetPriority: attempts.set_priority,
     commands.AppendJournal: journal_appends.append,
-    commands.SendSignal: workflows.send_signal,
+    commands.SendSignal: signals.send_signal,
     commands.SaveCheckpoint: checkpoints.save,
     commands.RejectCheckpoint: checkpoints.reject_checkpoint,
     commands.RestoreCheckpoint: checkpoints.restore_from,

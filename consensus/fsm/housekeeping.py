@@ -12,21 +12,13 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from quorate.consensus.fsm.coordination import barriers, locks, sessions, votes, wait_queues
+from quorate.consensus.fsm.history import archive, retention, tombstones
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, episodes
 from quorate.consensus.fsm.records.sort_keys import SEQ_BITS, seq_in
 from quorate.consensus.fsm.resources import blobs, breakers, kv
-from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import (
-    deadlines,
-    dependencies,
-    failures,
-    schedules,
-    staging,
-    tombstones,
-    transitions,
-    workflows,
-)
+from quorate.consensus.fsm.tasks import deadlines, dependencies, endings, failures, schedules, staging
 from quorate.scheduling.model.task import Task
 
 BUDGET = 1_000
@@ -159,7 +151,7 @@ JOBS: tuple[Job, ...] = (
     Job("timers.expiries.head", _timer, _for_task(deadlines.expire), by_wall=True),
     Job("timers.totals.head", _timer, _for_task(deadlines.enforce_total_timeout), is_tracked=True),
     Job("timers.deadlines.head", _timer, _for_task(deadlines.enforce_deadline), by_wall=True),
-    Job("workflows.abandoning.head", _now, _for_key("abandoned", workflows.cancel_one_abandoned)),
+    Job("workflows.abandoning.head", _now, _for_key("abandoned", endings.cancel_one_abandoned)),
     Job("history.notify_queue.head", _now, _for_timer("tombstones", dependencies.notify_next)),
     Job("schedule_index.releasable.head", _now, _for_key("schedules", schedules.release_queued)),
     Job("schedule_index.retryable.head", _now, schedules.release_retry),

@@ -1,6 +1,6 @@
 """Idempotency keys for commands, and for the submissions that return an existing task.
 
-A task holds its own key, and `store/updates.py` keeps those of updates. Every other key is an archived record.
+A task holds its own key, and `workflows/updates.py` keeps those of updates. Every other key is an archived record.
 
 Invariants:
 - While the history retains its record, a command is applied once, however often and through whichever peer it is sent.
@@ -13,6 +13,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import decode_command
+from quorate.consensus.fsm.history import archive
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.keys import (
     KeyRecord,
@@ -24,8 +25,8 @@ from quorate.consensus.fsm.records.keys import (
     read_key,
     read_key_use,
 )
-from quorate.consensus.fsm.store import archive, updates
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.workflows import updates
 from quorate.consensus.protocol.commands import (
     Cancel,
     ChangeValue,

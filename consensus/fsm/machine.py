@@ -17,6 +17,9 @@ import msgspec
 
 from quorate.consensus.fsm.codec import DecodedEntry, decode_entry
 from quorate.consensus.fsm.dispatch import apply_op
+from quorate.consensus.fsm.history import archive
+from quorate.consensus.fsm.history.purge import is_needed
+from quorate.consensus.fsm.history.retention import find_floor, is_purged, purged_spans
 from quorate.consensus.fsm.housekeeping import Housekeeper
 from quorate.consensus.fsm.proposal_dedup import ACKNOWLEDGED, ProposalDedup
 from quorate.consensus.fsm.queries import kv, reservations, tasks
@@ -26,7 +29,8 @@ from quorate.consensus.fsm.queries.deploys import find_expected_types
 from quorate.consensus.fsm.queries.explain import cluster_blocking_reason, explain_task, peer_eligibility
 from quorate.consensus.fsm.queries.holds import HoldQueries
 from quorate.consensus.fsm.queries.routing import ArgumentRouter
-from quorate.consensus.fsm.queries.tasks import QueueQueries, WorkflowQueries
+from quorate.consensus.fsm.queries.tasks import QueueQueries
+from quorate.consensus.fsm.queries.workflows import WorkflowQueries
 from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries, record_ended_tasks
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
@@ -36,16 +40,15 @@ from quorate.consensus.fsm.resources.priority import expected_ms
 from quorate.consensus.fsm.resources.priority_recompute import recompute_priorities
 from quorate.consensus.fsm.resources.shards import ShardQueries
 from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, IncrementalSnapshot, StoreLoader
-from quorate.consensus.fsm.store import archive, capacity
-from quorate.consensus.fsm.store.retention import find_floor, is_purged, purged_spans
+from quorate.consensus.fsm.store import capacity
 from quorate.consensus.fsm.store.store import ApplyResult, Store
-from quorate.consensus.fsm.tasks import deadlocks, leases
-from quorate.consensus.fsm.tasks.actions import is_needed
+from quorate.consensus.fsm.tasks import endings, leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
 from quorate.consensus.fsm.tasks.retries import plan_retry
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
 from quorate.consensus.fsm.tasks.submit import start_next_runs
-from quorate.consensus.fsm.tasks.workflows import find_obstacle
+from quorate.consensus.fsm.workflows import deadlocks
+from quorate.consensus.fsm.workflows.rewind import find_obstacle
 from quorate.consensus.protocol.commands import Command, Op, Refused
 from quorate.consensus.protocol.commands.entry import ClockAdjustments
 from quorate.consensus.protocol.commands.outcomes import rejection_of
@@ -157,7 +160,7 @@ class StateMachine:
         self._housekeeper.run(steps)
         while store.next_runs or store.throttle_index.suspects:  # Each of the two can cause work for the other.
             start_next_runs(store)
-            deadlocks.resolve(store)
+            deadlocks.resolve(store, endings.fail)
         if store.stale_priorities:
             recompute_priorities(store)
         if store.reconciliation.index.disputed:

@@ -7,11 +7,11 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from quorate.consensus.fsm.queries.tasks import PAGE_BYTES
+from quorate.consensus.fsm.history.archive import decode_archive
+from quorate.consensus.fsm.queries.workflows import PAGE_BYTES
 from quorate.consensus.fsm.records.archives import TaskArchive
 from quorate.consensus.fsm.records.kv import TaskCheckpoints
-from quorate.consensus.fsm.store.archive import decode_archive
-from quorate.consensus.fsm.store.journals import read_chunks
+from quorate.consensus.fsm.workflows.journals import read_chunks
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, RestoreArchive
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model.journal import Called, Ended, JournalPage

@@ -16,7 +16,7 @@ from math import inf
 from typing import Protocol
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.store.retention import spans_of
+from quorate.consensus.fsm.history.retention import spans_of
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest, Message
 from quorate.consensus.protocol.ports import HistoryPort, PeerId, Ports

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
 from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.history.retention import footprint_of
 from quorate.consensus.fsm.idempotency import repeat_result
 from quorate.consensus.fsm.records.keys import (
     KeyUse,
@@ -19,8 +20,7 @@ from quorate.consensus.fsm.records.keys import (
     read_key_use,
 )
 from quorate.consensus.fsm.records.updates import UpdateRecord, read_update
-from quorate.consensus.fsm.store.retention import footprint_of
-from quorate.consensus.fsm.store.updates import is_repeated
+from quorate.consensus.fsm.workflows.updates import is_repeated
 from quorate.consensus.protocol.commands import Applied, Done, IdempotentCommand, PurgeRecords, Rejection, SendSignal
 from quorate.consensus.protocol.commands.tasks import MAX_PURGE
 from quorate.consensus.replica.replica import Replica

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from quorate.consensus.fsm.records.keys import KeyUse, name_superseded
-from quorate.consensus.fsm.store.updates import is_repeated
+from quorate.consensus.fsm.workflows.updates import is_repeated
 from quorate.consensus.protocol.commands import FinishedDependency, Refused, Rejection, RetryTask
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.archives import read_archive

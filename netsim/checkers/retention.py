@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.fsm.store.retention import footprints_of
-from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
+from quorate.consensus.fsm.history.retention import footprints_of
+from quorate.consensus.fsm.history.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done, Limits, PurgeTasks, SetLimits
 from quorate.consensus.protocol.commands.cluster import RetentionLimits

@@ -3,7 +3,7 @@
 from datetime import UTC
 from typing import Literal
 
-from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     ChangeValue,

@@ -7,7 +7,7 @@ Invariant: the other shards follow the protocol. They take over only committed r
 namespace creates its next record. Their messages may be late, repeated or out of order.
 """
 
-from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     Acquire,

@@ -314,6 +314,11 @@ class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True
         return 0 if self.runtime is None else self.runtime.key_turn
 
     @property
+    def is_in_failure_handler(self) -> bool:
+        """Whether the task has failed, and its attempts now run its failure handler."""
+        return self.runtime is not None and self.runtime.failure_handler.is_active
+
+    @property
     def can_expire(self) -> bool:
         return self.runtime is not None and self.runtime.limits.expires_at_ms > 0
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.consensus.fsm.store import retention
+from quorate.consensus.fsm.history import retention
 from tests.costs.budget import (
     IS_RECORDED_PYTHON,
     OTHER_PYTHON_REASON,
@@ -34,7 +34,7 @@ def test_budget_names_a_function_of_the_state_machine_that_does_more_work(monkey
     monkeypatch.setattr(retention, "estimate_task_bytes", lambda *args: max(estimate(*args) for _ in range(6)))
     report = describe_excess(measure("single call"), read_budget("single call"))
     assert "state machine bytecodes: " in report
-    assert "more bytecodes:\n  consensus/fsm/store/retention.py:estimate_task_bytes: " in report
+    assert "more bytecodes:\n  consensus/fsm/history/retention.py:estimate_task_bytes: " in report
 
 
 @pytest.mark.parametrize(

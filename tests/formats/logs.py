@@ -9,16 +9,16 @@ import msgspec
 
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.codec import read_command, read_entry
-from quorate.consensus.fsm.store.archive import PART_BYTES, RECENT_MS
-from quorate.consensus.fsm.store.backlogs import FIRST_PAGE_SIGNALS
+from quorate.consensus.fsm.history.archive import PART_BYTES, RECENT_MS
+from quorate.consensus.fsm.workflows.backlogs import FIRST_PAGE_SIGNALS
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.replica.digests import hash_output
 from quorate.conversion.blobs import identify
 from quorate.scheduling.model.journal import Restart, WorkflowStatus
 from tests.consensus.fsm.harness import LogHarness, encode, id_of, new
-from tests.consensus.fsm.tasks.workflow_harness import DECLARED, SESSION_TTL_MS, WorkflowHarness
 from tests.consensus.fsm.traffic.generator import Traffic
+from tests.consensus.fsm.workflows.workflow_harness import DECLARED, SESSION_TTL_MS, WorkflowHarness
 
 STEPS = 300
 SEEDS = range(200)

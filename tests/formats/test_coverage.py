@@ -31,7 +31,7 @@ EXEMPT_HASHES = {
     "consensus.compatibility.schemas._digest": "a change makes every fingerprint differ",
     "consensus.fsm.resources.join_tokens.join": "it compares two hashes",
     "consensus.fsm.store.tables": REPLAYED,
-    "consensus.fsm.tasks.workflows": REPLAYED,
+    "consensus.fsm.workflows.runs": REPLAYED,
     "consensus.replica.digests": REPLAYED,
     "consensus.raft.core.pysyncobj_adapter": "it compares an installed file with a constant",
     "contrib.otel.spans": "it only derives the IDs of traces",

@@ -7,10 +7,10 @@ import pytest
 
 from quorate.consensus.admin.backup import verify_backup
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.history import archive
 from quorate.consensus.fsm.resources import kv
-from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import workflows
+from quorate.consensus.fsm.workflows import signals
 from quorate.consensus.protocol.commands import Cancel, Rejection, SendSignal, Submit
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.formats import __main__ as recorder
@@ -59,7 +59,7 @@ def test_golden_replay_detects_a_new_limit_on_signals(monkeypatch: pytest.Monkey
         record = store.workflows.journals.records.get(command.task)
         if record is not None and record.unread_signals >= 3:
             raise Rejection("journal_full", task=command.task)
-        workflows.send_signal(store, command)
+        signals.send_signal(store, command)
 
     monkeypatch.setitem(dispatch.APPLY, SendSignal, send_at_most_three)
     assert any(read_log(path).find_divergence() for path in LOGS)

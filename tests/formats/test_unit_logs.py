@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.history import archive
 from quorate.consensus.fsm.resources import pauses
-from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import deadlocks
+from quorate.consensus.fsm.workflows import deadlocks
 from quorate.consensus.protocol.commands import Rejection
 from quorate.consensus.protocol.commands.resources import Resume
 from quorate.scheduling.messages import coded, details
@@ -115,7 +115,7 @@ from quorate.consensus.protocol.levels import NEWEST
 from tests.consensus.fsm.harness import LogHarness, new
 
 def test_patched_rule(monkeypatch):
-    monkeypatch.setattr("quorate.consensus.fsm.store.archive.RECENT_MS", 1)
+    monkeypatch.setattr("quorate.consensus.fsm.history.archive.RECENT_MS", 1)
     log = LogHarness()
     log.submit(new(1))
     log.cancel(1)

@@ -198,7 +198,7 @@ def test_running_peer_does_not_pause_for_a_self_test_when_another_is_upgraded(si
 
 
 def test_rollback_releases_a_workflow_that_an_undetected_change_has_held(site: Site) -> None:
-    site.install("consensus/fsm/tasks/workflows.py", "DIVERGENCE_PATIENCE_MS = 0\n")
+    site.install("consensus/fsm/workflows/runs.py", "DIVERGENCE_PATIENCE_MS = 0\n")
     site.start()
     workflow = site.start_workflow()
     site.stop()

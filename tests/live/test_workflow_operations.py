@@ -15,7 +15,7 @@ import pytest
 import quorate
 from quorate.api.tasks import TaskInfo
 from quorate.cli import main
-from quorate.consensus.fsm.store.archive import RECENT_MS
+from quorate.consensus.fsm.history.archive import RECENT_MS
 from quorate.errors import ConflictError
 from quorate.platforms.launcher import QUORATE_COMMAND
 from tests.live import operated_workflows as flows

@@ -97,7 +97,7 @@ def test_field_is_counted_as_its_size_declares(record: type[msgspec.Struct], nam
     )
     if size in (Size.PAYLOAD, Size.LIVE):
         assert payload_bytes(large) - payload_bytes(small) >= LARGE // 2, (
-            f"count `{name}` in `payload_bytes` in consensus/fsm/store/retention.py"
+            f"count `{name}` in `payload_bytes` in consensus/fsm/history/retention.py"
         )
     if size is Size.LIVE:
         assert count_live_bytes(large) - count_live_bytes(small) >= LARGE // 2, (

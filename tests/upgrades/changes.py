@@ -21,7 +21,7 @@ def _limit_unread_signals(limit: int) -> list[Patch]:
         '        raise Rejection("journal_full", task=task.id)\n'
     )
     anchor = "    store.check_live_bytes(len(command.value))\n"
-    return [_insert_before("consensus/fsm/tasks/workflows.py", anchor, rule)]
+    return [_insert_before("consensus/fsm/workflows/signals.py", anchor, rule)]
 
 
 def _sort_sets_by(key: str) -> list[Patch]:
@@ -59,7 +59,7 @@ def change_unused_rule() -> list[Patch]:
 def omit_history_rows() -> list[Patch]:
     """Keep finished payments out of the task history, which changes no replicated record."""
     anchor = "    store.output.ended.append(task)\n"
-    return [Patch("consensus/fsm/tasks/transitions.py", anchor, f"    if task.handler != {pay.name!r}:\n    {anchor}")]
+    return [Patch("consensus/fsm/history/rows.py", anchor, f"    if task.handler != {pay.name!r}:\n    {anchor}")]
 
 
 def change_argument_encoding() -> list[Patch]:

@@ -12,7 +12,7 @@ import pytest
 
 import quorate
 from quorate.api.selectors import AddressText, trust_selector
-from quorate.consensus.fsm.tasks import workflows
+from quorate.consensus.fsm.workflows import signals
 from quorate.node.workflows import children
 from quorate.testing import Cluster, replay_journals, save_journal
 from tests.workflows.test_scenarios import HOUR, Outside, Style, events, inline, style
@@ -199,7 +199,7 @@ def test_signal_waits_for_room_unless_it_is_cancelled(cluster: Cluster, monkeypa
     target = inbox.submit()
     cluster.run(1)
     with monkeypatch.context() as patch:
-        patch.setattr(workflows, "_is_full", lambda _store, record, **_: record.task == target.id)
+        patch.setattr(signals, "is_full", lambda _store, record, **_: record.task == target.id)
         handle = deploy(cluster, flow).submit(target.id)
         cluster.run(20)
         assert "no room for another signal" in cluster.why(handle.id).explanation

@@ -212,7 +212,7 @@ class Gateway:
 def charge_after_the_failure(cluster: Cluster, gateway: Gateway) -> quorate.Handle[None]:
     """Let a call succeed between the failure of its workflow and the cancellation, which normally follows at once."""
     gateway.is_up = True
-    with mock.patch("quorate.consensus.fsm.tasks.workflows.cancel"):
+    with mock.patch("quorate.consensus.fsm.tasks.endings.cancel_gracefully"):
         workflow = gateway.hasty_order.submit()
         assert workflow.exception() is not None
         cluster.run(600)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import quorate
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.workflows import journals
 from quorate.scheduling.workflows.replay import Replay
 from quorate.testing import Cluster
 from tests.workflows.test_scenarios import DAY, set_journal_limit

@@ -7,7 +7,7 @@ import pytest
 
 import quorate
 from quorate import patterns
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.workflows import journals
 from quorate.consensus.protocol import levels
 from quorate.node.handlers import builtin_workflows
 from quorate.node.workflows import run

@@ -7,8 +7,8 @@ Invariant: arguments are decoded only if a deploy has changed the handler's type
 entry is applied.
 """
 
-from quorate.consensus.fsm.store.journals import find_outermost_workflow
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.workflows.journals import find_outermost_workflow
 from quorate.scheduling.model.declaration import Declaration, accepts_arguments
 from quorate.scheduling.model.task import Task
 

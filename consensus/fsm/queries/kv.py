@@ -3,10 +3,10 @@
 from functools import partial
 from itertools import islice, takewhile
 
+from quorate.consensus.fsm.lifecycle import checkpoint_retention
 from quorate.consensus.fsm.records.kv import KvRecord
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import checkpoint_retention
 
 
 class KvQueries:

@@ -7,9 +7,10 @@ still running the task, that peer's fencing token becomes stale.
 
 import msgspec
 
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import RUNNING, Store
-from quorate.consensus.fsm.tasks import attempts, effects, failures, transitions
+from quorate.consensus.fsm.tasks import attempts, effects, failures
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, revive_task
 from quorate.consensus.protocol.commands import Finish, Refused, Rejection, SetError, SetResult
 from quorate.consensus.protocol.commands.outcomes import rejection_of
@@ -86,7 +87,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     transitions.keep_until_stopped(store, task, needs_stack=False)
     transitions.stop(store, task)
     store.timers.stop_expiry(task)
-    if failures.is_in_failure_handler(task):
+    if task.is_in_failure_handler:
         store.throttle_index.adjust(task, -1)
         runtime_of(task).clear_failure()
         store.throttle_index.adjust(task, 1)

@@ -18,10 +18,10 @@ Invariants:
 from collections.abc import Callable
 from functools import partial
 
+from quorate.consensus.fsm.history.retention import is_purged
 from quorate.consensus.fsm.reconciliation import adoption, conflicts
 from quorate.consensus.fsm.records.conflicts import ConflictRecord, ConflictSide, Outcome
 from quorate.consensus.fsm.records.core import unpack_task
-from quorate.consensus.fsm.store.retention import is_purged
 from quorate.consensus.fsm.store.store import CANCELLED, FAILED, Store
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, restore_tombstone
 from quorate.consensus.protocol.commands import (

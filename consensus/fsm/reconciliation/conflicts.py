@@ -10,6 +10,7 @@ from operator import attrgetter
 
 import msgspec
 
+from quorate.consensus.fsm.history.retention import is_purged
 from quorate.consensus.fsm.reconciliation import episodes
 from quorate.consensus.fsm.reconciliation.adoption import outcome_of
 from quorate.consensus.fsm.records.conflicts import (
@@ -23,11 +24,9 @@ from quorate.consensus.fsm.records.conflicts import (
 )
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.resources.priority import attempt_end_stamp
-from quorate.consensus.fsm.store.retention import is_purged
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.tasks.deadlines import DEADLINE
-from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.submit import is_plausible
 from quorate.consensus.protocol.commands import SetError, SetResult
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
@@ -57,7 +56,7 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
         return TaskMatch(task, _cause_of(task), _is_end_of(task, offline_result))
     if task.state is State.RUNNING:
         return TaskMatch(task, None if task.fence == offline_result.fence else "running")
-    return TaskMatch(task, "ended" if is_in_failure_handler(task) else None)
+    return TaskMatch(task, "ended" if task.is_in_failure_handler else None)
 
 
 def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
@@ -214,7 +213,7 @@ def open_count(store: Store) -> int:
 
 def cluster_side(task: Task) -> ConflictSide:
     """Summarize the cluster's state of a task for a conflict record."""
-    state = State.FAILED if is_in_failure_handler(task) else task.state
+    state = State.FAILED if task.is_in_failure_handler else task.state
     ended = attempt_end_stamp(task, task.ended_stamp) if task.state in TERMINAL_STATES else 0
     return ConflictSide(state, task.peer, task.attempt, task.started_stamp, ended, task.result, task.error)
 

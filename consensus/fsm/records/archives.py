@@ -1,4 +1,4 @@
-"""The records with which archived data passes through the replicated state. See `store/archive.py`."""
+"""The records with which archived data passes through the replicated state. See `history/archive.py`."""
 
 import msgspec
 

@@ -179,7 +179,7 @@ class ProposalResults(msgspec.Struct, array_like=True, forbid_unknown_fields=Tru
 class PeerLoss(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A recent peer failure, retained until it is known whether other peers failed at the same time.
 
-    A failure of several peers is not blamed on the tasks that they were running. See `tasks.poison`.
+    A failure of several peers is not blamed on the tasks that they were running. See `tasks/leases.py`.
     """
 
     peer: str

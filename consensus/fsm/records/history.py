@@ -1,4 +1,4 @@
-"""The records that account for the history, and their in-memory indexes. See `store/retention.py`."""
+"""The records that account for the history, and their in-memory indexes. See `history/retention.py`."""
 
 from collections.abc import Callable, Mapping
 from operator import attrgetter

@@ -81,7 +81,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """Whether the operator has chosen where the latest retry continues. That covers the child workflows too."""
     inherited_fate: InheritedFate = "drop"
     backlog: Count = 0
-    """Identifies the unread signals that are not in the journal yet, or is 0. See `store/backlogs.py`."""
+    """Identifies the unread signals that are not in the journal yet, or is 0. See `workflows/backlogs.py`."""
     backlog_signals: Count = 0
     backlog_bytes: Count = 0
     earlier_children: list[TaskId] = []

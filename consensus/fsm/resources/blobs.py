@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.history import archive, retention
 from quorate.consensus.fsm.records.blobs import BlobRecord
 from quorate.consensus.fsm.records.core import unpack_task
-from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol import commands
 from quorate.consensus.protocol.commands import AddBlobs, Rejection, ReportBlobs

@@ -16,10 +16,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history.retention import footprint_of, is_retained
 from quorate.consensus.fsm.records.core import ShardRecord
 from quorate.consensus.fsm.recovery import FALLBACK_JUMP, TOKENS_PER_MS, token_floor
 from quorate.consensus.fsm.store.ownership import check_owned
-from quorate.consensus.fsm.store.retention import footprint_of, is_retained
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.bounds import TOKEN_CEILING
 from quorate.consensus.protocol.commands import (

@@ -26,7 +26,7 @@ from quorate.consensus.protocol.commands import Rejection
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
 WaitNode = TaskId | ThrottleKey
-"""A node of the wait-for graph in `tasks.deadlocks`."""
+"""A node of the wait-for graph in `workflows/deadlocks.py`."""
 
 MAX_STARTS = 1_000
 """Maximum number of start times stored per throttle. Higher rate limits are capped at this value."""

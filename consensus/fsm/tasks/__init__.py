@@ -1,1 +1,1 @@
-"""The task lifecycle: submission, claims, outcomes, failures, dependencies and schedules."""
+"""The commands for tasks: submission, claims, outcomes, failures, dependencies, retries and schedules."""

@@ -1,4 +1,4 @@
-"""Commands that finish an attempt, cancel a task or make a held task ready.
+"""Commands that finish an attempt, cancel a task, make a held task ready or change its priority.
 
 Invariant: only the holder of the current fencing token can finish an attempt, so at most one outcome is committed.
 """
@@ -6,13 +6,15 @@ Invariant: only the holder of the current fencing token can finish an attempt, s
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle.transitions import check_fence, live_task, record_event
 from quorate.consensus.fsm.records.coordination import attempt_lease
-from quorate.consensus.fsm.store import journals
+from quorate.consensus.fsm.resources.priority import pass_priority_to_children, propagate_urgency, update_boost
 from quorate.consensus.fsm.store.store import CANCELLED, Store
-from quorate.consensus.fsm.store.unread_signals import decide_inherited
-from quorate.consensus.fsm.tasks import effects, failures, transitions, workflows
+from quorate.consensus.fsm.tasks import effects, endings, failures
 from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
-from quorate.consensus.fsm.tasks.transitions import check_fence
+from quorate.consensus.fsm.workflows import journals, runs
+from quorate.consensus.fsm.workflows.unread_signals import decide_inherited
 from quorate.consensus.protocol.commands import (
     Cancel,
     Done,
@@ -25,10 +27,12 @@ from quorate.consensus.protocol.commands import (
     SetResult,
     SnoozeAttempt,
 )
+from quorate.consensus.protocol.commands.resources import SetPriority
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.effects import EXCEEDED_LIMITS
 from quorate.scheduling.model.journal import Released, Restart, Suspend, WorkflowOutcome
 from quorate.scheduling.model.lifecycle import is_held
+from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import Task, TaskError
 
 
@@ -52,7 +56,7 @@ def finish(store: Store, command: Finish) -> Done | None:
         return Done(["staged_refused", failure.code])
     if isinstance(outcome, SetResult):
         if outcome.final_write is not None:
-            workflows.record_final_write(store, task, outcome.final_write)
+            runs.record_final_write(store, task, outcome.final_write)
         store.staging.decide(task.id, "committed")
         failures.succeed(store, task, outcome.result)
     elif isinstance(outcome, SetError):
@@ -68,17 +72,17 @@ def finish(store: Store, command: Finish) -> Done | None:
 
 def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome) -> None:
     record = journals.find_open(store, task.id)
-    if failures.is_in_failure_handler(task):
+    if task.is_in_failure_handler:
         error = TaskError.detected("BadArguments", coded("task.workflow_as_failure_handler"))
         failures.fail_by_policy(store, task, error)
     elif isinstance(outcome, Suspend):
-        workflows.suspend(store, task, outcome)
+        runs.suspend(store, task, outcome)
     elif isinstance(outcome, Restart):
-        workflows.restart(store, task, outcome)
+        runs.restart(store, task, outcome)
     elif record is not None and record.cancellation_error is not None:
         failures.fail_task(store, task, record.cancellation_error, "", "deadline", has_stopped=True)
     else:
-        transitions.cancel(store, task, (record and record.cancellation) or "", has_stopped=True)
+        endings.cancel(store, task, (record and record.cancellation) or "", has_stopped=True)
 
 
 def cancel(store: Store, command: Cancel) -> None:
@@ -91,9 +95,9 @@ def cancel(store: Store, command: Cancel) -> None:
         raise Rejection("already_started", task=task.id, state=task.state)
     decide_inherited(store, task, "discard" if command.force else "pass_on")
     if command.force:
-        transitions.cancel(store, task, command.reason)
+        endings.cancel(store, task, command.reason)
     else:
-        workflows.cancel(store, task, command.reason)
+        endings.cancel_gracefully(store, task, command.reason)
 
 
 def make_ready(store: Store, command: MakeReady) -> None:
@@ -105,7 +109,7 @@ def make_ready(store: Store, command: MakeReady) -> None:
     task = transitions.live_task(store, command.task)
     if not is_held(task):
         raise Rejection("not_held.task", task=task.id, state=task.state)
-    for child in workflows.list_stalled_children(store, task):
+    for child in runs.list_stalled_children(store, task):
         _release(store, child, MakeReady(child.id))
     _release(store, task, command)
 
@@ -121,6 +125,22 @@ def _release(store: Store, task: Task, command: MakeReady) -> None:
         task.not_before_ms = command.not_before_ms
         if task.runtime is not None:
             task.runtime.delay = replace(task.runtime.delay, until_age=0)
-    workflows.release(store, task, Released(command.skip, command.accept))
+    runs.release(store, task, Released(command.skip, command.accept))
     transitions.enqueue(store, task, "made_ready")
     store.throttle_index.suspect(task.id)
+
+
+def set_priority(store: Store, command: SetPriority) -> None:
+    """Change the priority of an unfinished task. For a running task, the new priority applies to later attempts."""
+    task, offset_ms = live_task(store, command.task), command.priority_offset_ms
+    with store.reorder(task):
+        task.priority = command.priority
+        if task.runtime is not None:
+            task.runtime.inherits_priority = False
+        if task.options is not None or offset_ms is not None:
+            task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
+        update_boost(store, task)
+    record_event(store, task, "prioritized", str(command.priority))
+    propagate_urgency(store, [task], store.now.seq + 1)
+    store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
+    pass_priority_to_children(store, task)

@@ -7,10 +7,10 @@ Invariants:
 - When storage is full, a new checkpoint is rejected. Those of ended tasks are in the history, and do not count.
 """
 
+from quorate.consensus.fsm.history import archive
+from quorate.consensus.fsm.lifecycle.transitions import DETAIL_CHARS, check_fence, record_event
 from quorate.consensus.fsm.records.kv import TaskCheckpoints
-from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks.transitions import DETAIL_CHARS, check_fence, record_event
 from quorate.consensus.protocol.commands import (
     Done,
     RejectCheckpoint,

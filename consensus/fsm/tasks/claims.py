@@ -5,18 +5,17 @@ the peer observed, and the peer has a live session with a free slot. Every succe
 than all earlier ones.
 """
 
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle.transitions import check_fence
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.resources.rollouts import override_version
-from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
 from quorate.consensus.fsm.store.versions import allowed_versions, pinned_version
-from quorate.consensus.fsm.tasks import transitions, workflows
 from quorate.consensus.fsm.tasks.deadlines import has_expired
 from quorate.consensus.fsm.tasks.dependencies import notify_early
 from quorate.consensus.fsm.tasks.eligibility import blocking_reason, class_blocking_reason
-from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
-from quorate.consensus.fsm.tasks.transitions import check_fence
+from quorate.consensus.fsm.workflows import journals, runs
 from quorate.consensus.protocol.commands import (
     Claim,
     Done,
@@ -49,9 +48,9 @@ def claim(store: Store, command: Claim) -> Done:
         if version:
             override_version(store, task, version)
         declared = None if handler is None else handler.declaration_on(session.peer)
-        is_workflow = declared is not None and declared.is_workflow and not is_in_failure_handler(task)
+        is_workflow = declared is not None and declared.is_workflow and not task.is_in_failure_handler
         if is_workflow or pinned_version(store, task):
-            workflows.begin_attempt(store, task)
+            runs.begin_attempt(store, task)
         fences.append(str(task.fence))
     return Done(fences)
 
@@ -62,7 +61,7 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
     A task lacks it if it was accepted before the declaration, or if it is to run its failure handler. A workflow
     that has already started becomes a holder at once, even beyond the limit.
     """
-    if declared is None or task.throttle == declared or not (task.throttle is None or is_in_failure_handler(task)):
+    if declared is None or task.throttle == declared or not (task.throttle is None or task.is_in_failure_handler):
         return
     store.tasks.touch(task.id)
     store.leave(task)
@@ -71,7 +70,7 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
     store.throttle_index.adjust(task, 1)
     record = journals.find_open(store, task.id)
     if record is not None and record.has_started:
-        workflows.hold_throttle(store, task)
+        runs.hold_throttle(store, task)
     store.enter(task)
 
 

@@ -6,12 +6,14 @@ retry keeps only a deadline that has not passed.
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle.peer_failures import add_plan
 from quorate.consensus.fsm.resources.priority import pass_priority_to_children
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import transitions, workflows
-from quorate.consensus.fsm.tasks.failures import decision_for, fail_task, is_in_failure_handler
-from quorate.consensus.fsm.tasks.peer_failures import add_plan
+from quorate.consensus.fsm.tasks import endings
+from quorate.consensus.fsm.tasks.failures import decision_for, fail_task
+from quorate.consensus.fsm.workflows import runs
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.task import NewTask, Task, TaskError
@@ -49,7 +51,7 @@ def has_expired(store: Store, task: Task) -> bool:
 
 def expire(store: Store, task: Task) -> None:
     """Cancel a task that has not started in time."""
-    transitions.cancel(store, task, EXPIRED)
+    endings.cancel(store, task, EXPIRED)
 
 
 def deadline_for_retry(store: Store, task: Task | NewTask) -> int:
@@ -81,7 +83,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
         task.runtime is None
         or task.runtime.limits.total_due
         or task.runtime.is_cancelling
-        or is_in_failure_handler(task)
+        or task.is_in_failure_handler
     ):
         return
     with store.timers.edit_limits(task):
@@ -93,7 +95,7 @@ def enforce_total_timeout(store: Store, task: Task) -> None:
     total_ms = task.options.total_timeout_ms if task.options is not None else 0
     error = TaskError.detected("TotalTimeout", coded("task.total_timeout", timeout_ms=total_ms))
     is_held = decision_for(task, "deadline", "fail").action == "hold"
-    if is_held or not workflows.request_cancellation(store, task, "total_timeout", error):
+    if is_held or not runs.request_cancellation(store, task, "total_timeout", error):
         fail_task(store, task, error, "", "deadline")
 
 
@@ -101,7 +103,7 @@ def enforce_deadline(store: Store, task: Task) -> None:
     """Cancel a task that has reached its deadline, or give it the highest priority, as its options specify."""
     if task.options is not None and task.options.at_deadline == "cancel":
         add_plan(store, task, PlannedRecovery("deadline", "fail", BUILT_IN), action="cancel")
-        workflows.cancel(store, task, DEADLINE)
+        endings.cancel_gracefully(store, task, DEADLINE)
         return
     with store.reorder(task), store.timers.edit_limits(task) as runtime:
         task.priority = MAX_PRIORITY

@@ -7,12 +7,12 @@ state machine. A peer that restores a snapshot continues from the stored progres
 
 from bisect import bisect_right
 
+from quorate.consensus.fsm.history.tombstones import drop_if_unused
+from quorate.consensus.fsm.lifecycle.transitions import unblock
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import BLOCKED, SUCCEEDED, Store
 from quorate.consensus.fsm.tasks.failures import fail_task
-from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
-from quorate.consensus.fsm.tasks.transitions import unblock
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.failures import list_causes, list_skip_causes
 from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR, DEPENDENCY_FAILED

@@ -14,12 +14,13 @@ import msgspec
 
 from quorate.consensus.fsm.coordination.barriers import arrive, validate_arrival
 from quorate.consensus.fsm.coordination.wait_queues import find_holder, remove_ticket
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.coordination import LockTicket, attempt_lease
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
-from quorate.consensus.fsm.tasks import checkpoints, transitions
+from quorate.consensus.fsm.tasks import checkpoints
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, plan_submission
 from quorate.consensus.protocol.commands import Arrive, Refused, Rejection, StageTasks
 from quorate.scheduling.messages import coded

@@ -10,13 +10,14 @@ Invariants:
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle.peer_failures import add_plan, close_plan
 from quorate.consensus.fsm.resources import breakers, rollouts
-from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
-from quorate.consensus.fsm.tasks import transitions, workflows
-from quorate.consensus.fsm.tasks.peer_failures import add_plan, close_plan
+from quorate.consensus.fsm.tasks import endings
+from quorate.consensus.fsm.workflows import closing, journals, runs, signals
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
 from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model.lifecycle import DIVERGED
@@ -37,7 +38,7 @@ def succeed(store: Store, task: Task, result: bytes) -> None:
         store.tasks.touch(task.id)
         close_plan(task, "succeeded")
     if task.runtime is None or not task.runtime.failure_handler.is_active:
-        transitions.succeed(store, task, result)
+        endings.succeed(store, task, result)
     else:
         task.runtime.failure_handler = FailureHandlerRun(is_active=True, result=result)
         _end_failed(store, task)
@@ -51,18 +52,18 @@ def fail_attempt(
     `planned` is the decision of a recovery strategy. If it is None, the default policy decides.
     """
     if planned is None:
-        may_retry = is_in_failure_handler(task) or (task.retry is not None and task.failures < task.retry.max)
+        may_retry = task.is_in_failure_handler or (task.retry is not None and task.failures < task.retry.max)
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     if (workflow := journals.find_open(store, task.id)) is not None and workflow.version:
         is_interrupted = error.type != workflow.raised_type
-        if is_interrupted and workflows.survive(store, task, workflow, error):
+        if is_interrupted and runs.survive(store, task, workflow, error):
             return
         if workflow.raised_type is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
-    if error.type == "UnknownHandler" and task.has_recorded_arguments and not is_in_failure_handler(task):
-        workflows.stall(store, task, DIVERGED, error.message)  # A deploy has removed the handler since the claim.
+    if error.type == "UnknownHandler" and task.has_recorded_arguments and not task.is_in_failure_handler:
+        runs.stall(store, task, DIVERGED, error.message)  # A deploy has removed the handler since the claim.
         return
-    workflows.end_stall(store, task)
+    runs.end_stall(store, task)
     if planned.counts:
         breakers.record_attempt(store, task, breakers.FAILED)
         rollouts.record_outcome(store, task, "failed")
@@ -76,7 +77,7 @@ def fail_by_policy(
 ) -> None:
     """Fail an attempt for an error that the state machine detected. Apply the retry policy unless `is_final`."""
     failures = task.failures + 1
-    if is_in_failure_handler(task):
+    if task.is_in_failure_handler:
         delay_ms = next_failure_handler_retry_ms(task.id, failures, error)
     else:
         delay_ms = next_retry_ms(task.retry, task.id, failures, error)
@@ -105,7 +106,7 @@ def fail_task(
     planned = decision_for(task, failure, _final_action(task))
     if failure == "deadline" or planned.action != "fail" or planned.strategy != BUILT_IN:
         add_plan(store, task, planned)
-    if is_in_failure_handler(task):
+    if task.is_in_failure_handler:
         _end_failed(store, task)
         return
     if planned.action == "hold" and failure == "deadline":
@@ -134,7 +135,7 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
 
 def decision_for(task: Task, failure: FailureType, default_action: RecoveryAction) -> PlannedRecovery:
     """Return the recovery action that was chosen at submission for this type of failure, or else `default_action`."""
-    if task.options is not None and not is_in_failure_handler(task):
+    if task.options is not None and not task.is_in_failure_handler:
         for decision in task.options.precomputed_recovery:
             if decision.failure == failure:
                 return record_from(decision, PlannedRecovery, action=decision.action or default_action)
@@ -150,7 +151,7 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
         fail_by_policy(store, task, TaskError.detected("TooManySnoozes", message))
         return
     runtime.snoozes += 1
-    workflows.end_stall(store, task)
+    runs.end_stall(store, task)
     transitions.reschedule(store, task, outcome.delay_ms, "snoozed", outcome.reason)
 
 
@@ -161,21 +162,16 @@ def hand_back(store: Store, task: Task, op: Requeue) -> None:
         runtime_of(task).group_size = op.group_size
 
 
-def is_in_failure_handler(task: Task) -> bool:
-    """Return whether the task's attempts now run its failure handler."""
-    return task.runtime is not None and task.runtime.failure_handler.is_active
-
-
 def _has_failure_handler(task: Task) -> bool:
     return task.options is not None and task.options.on_failure is not None
 
 
 def _final_action(task: Task) -> RecoveryAction:
-    return "failure_handler" if _has_failure_handler(task) and not is_in_failure_handler(task) else "fail"
+    return "failure_handler" if _has_failure_handler(task) and not task.is_in_failure_handler else "fail"
 
 
 def _apply_decision(store: Store, task: Task, error: TaskError, planned: PlannedRecovery) -> None:
-    if is_in_failure_handler(task):
+    if task.is_in_failure_handler:
         runtime_of(task).failure_handler = FailureHandlerRun(is_active=True, error=error)
     else:
         task.error = error
@@ -189,12 +185,12 @@ def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecover
     """Hold a task that is not retried, start its failure handler or fail it."""
     if planned.action == "hold":
         transitions.park(store, task, coded("task.parked", strategy=planned.strategy, error=error.type))
-    elif is_in_failure_handler(task):
+    elif task.is_in_failure_handler:
         _end_failed(store, task)
     elif planned.action == "failure_handler" and _has_failure_handler(task):
         _start_failure_handler(store, task, error)
     else:
-        transitions.fail(store, task, error, reason)
+        endings.fail(store, task, error, reason)
 
 
 def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
@@ -204,8 +200,8 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
         runtime.failure_handler = FailureHandlerRun(is_active=True)
         runtime.limits = runtime.limits.without_total_timeout().without_expiry()
     task.failures = task.pending_dependencies = 0
-    transitions.hand_over_signals(store, task, State.FAILED)
-    journals.close(store, task, has_succeeded=False)
+    signals.hand_over_unread(store, task, State.FAILED)
+    closing.close_journal(store, task, has_succeeded=False)
     declared = store.declaration_of(task.current_handler)
     if runtime.has_journal and declared is not None and declared.compensates:
         runtime.note_obstacle("compensated")
@@ -214,4 +210,4 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
 
 
 def _end_failed(store: Store, task: Task) -> None:
-    transitions.fail(store, task, task.error or TaskError.detected("Failed", coded("task.failed")), "")
+    endings.fail(store, task, task.error or TaskError.detected("Failed", coded("task.failed")), "")

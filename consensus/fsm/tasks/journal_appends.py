@@ -2,7 +2,6 @@
 
 Invariants:
 - The records, tasks, side effects and signal of a command are applied together or not at all, and only once.
-- Every command that is applied restarts the timeout of its attempt.
 - Only new calls can be rejected for lack of space. Outcomes and cancellations are always recorded.
 """
 
@@ -10,59 +9,49 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history import archive, rows
+from quorate.consensus.fsm.lifecycle.transitions import check_fence
 from quorate.consensus.fsm.records.coordination import attempt_lease
-from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import archive, backlogs, journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import effects, submit, transitions, workflows
+from quorate.consensus.fsm.tasks import effects, endings, submit
 from quorate.consensus.fsm.tasks.deadlines import remove_past_limits
-from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.retries import check_choice
-from quorate.consensus.fsm.tasks.transitions import check_fence
+from quorate.consensus.fsm.workflows import appends, children, journals
 from quorate.consensus.protocol.commands import (
     AppendJournal,
     Done,
     FinishedDependency,
     Rejection,
     RetryTask,
-    SendSignal,
     StageTasks,
 )
-from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.scheduling.model.failures import has_failed_for_caller
 from quorate.scheduling.model.journal import (
-    MAX_DEPTH,
-    MAX_UNFINISHED_CHILDREN,
-    TEXT_MAX,
     CallCancelled,
     Called,
-    Ended,
-    Raised,
-    Tick,
     name_receivers,
 )
 from quorate.scheduling.model.retries import RetryPoint
-from quorate.scheduling.model.task import NewTask, State, Task, TaskId, unique_key_of
-from quorate.scheduling.model.types import MAX_MS
+from quorate.scheduling.model.task import State, Task, TaskId
 
 CALL_CANCELLED = "cancelled_by_parent"
 """The `reason` of a child whose call was cancelled by its workflow."""
 NO_TASKS = StageTasks(())
-TIMEOUT_PRECISION_MS = 500
-"""The end of an attempt's timeout moves by no less than this, so that quick writes need not change the task."""
 
 
 def append(store: Store, command: AppendJournal) -> Done:
     task = check_fence(store, command)
-    if is_in_failure_handler(task):
+    if task.is_in_failure_handler:
         raise Rejection("not_a_workflow", task=task.id, handler=task.current_handler)
     record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
     if command.number < record.next_number:
         return Done()
     if command.wanted_signal:
-        _load_signals(store, task, command)
+        if command.records or _has_side_effects(command):
+            raise Rejection("malformed.wanted_signal", field="wanted_signal")
+        appends.load_signals(store, task, command)
         return Done()
     calls = {event.call: event for event in command.records if isinstance(event, Called)}
     if calls and journals.used_fraction(store, record) >= 2:
@@ -70,8 +59,8 @@ def append(store: Store, command: AppendJournal) -> Done:
     if _has_side_effects(command):
         _append_with_side_effects(store, task, record, command, calls)
     else:
-        _check_stopped(store, task, calls)
-        _settle_calls(store, _append_records(store, task, command), command, {})
+        appends.check_stopped(store, task, calls)
+        _settle_calls(store, appends.append_records(store, task, command), command, {})
     return Done()
 
 
@@ -86,14 +75,14 @@ def _append_with_side_effects(
     stage = command.tasks or NO_TASKS
     children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
     if children:
-        _check_children(store, record, children)
-    _check_stopped(store, task, calls)
+        appends.check_children(store, record, children)
+    appends.check_stopped(store, task, calls)
     repeated_ids = [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     repeated = _find_repeated(store, record, command, repeated_ids)
     if repeated_ids:
         tasks = [remove_past_limits(store, new) if new.id in repeated_ids else new for new in stage.tasks]
         stage = replace(stage, tasks=tuple(tasks))
-    _check_forgotten(store, record, [new for new in children if calls[new.id].round and new.id not in repeated])
+    appends.check_forgotten(store, record, [new for new in children if calls[new.id].round and new.id not in repeated])
     ignored = _find_ignored(store, command)
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
@@ -102,11 +91,11 @@ def _append_with_side_effects(
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
         # Any choice lets a child workflow continue from its failure, or start again if it cannot continue.
         staged.tasks.choice = "failure" if record.has_choice else None
-        staged.tasks.on_created = partial(_link_child, task, calls)
+        staged.tasks.on_created = partial(appends.link_child, task, calls)
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
     if command.signal is not None:
-        _send_signal(store, task, command.signal)  # This is both the last check and the first change.
-    record = _append_records(store, task, command)
+        appends.send_signal(store, task, command.signal)  # This is both the last check and the first change.
+    record = appends.append_records(store, task, command)
     for child_task in ignored:
         _mark_ignored(store, child_task)
     record.children += [new.id for new in children]
@@ -114,88 +103,14 @@ def _append_with_side_effects(
     _settle_calls(store, record, command, repeated)
 
 
-def _load_signals(store: Store, task: Task, command: AppendJournal) -> None:
-    if command.records or _has_side_effects(command):
-        raise Rejection("malformed.wanted_signal", field="wanted_signal")
-    record = workflows.start(store, task)
-    backlogs.load_page(store, record, command.wanted_signal)
-    record.next_number = min(command.number + 1, 1 << 48)
-    _restart_timeout(store, task, command.step_timeout_ms)
-
-
-def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
-    """Give the attempt its time again. The timeout of a workflow's attempt only detects that it hangs."""
-    if not task.timeout_ms:
-        return
-    due_ms = min(store.now.elapsed + max(task.timeout_ms, step_timeout_ms) + store.bounds.attempt_grace_ms, MAX_MS)
-    if abs(due_ms - task.due_ms) >= TIMEOUT_PRECISION_MS:
-        store.tasks.touch(task.id)
-        store.timers.adjust(task, -1)
-        task.due_ms = due_ms
-        store.timers.adjust(task, 1)
-
-
-def _link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child: Task) -> None:
-    """Give a child the place of its workflow in the ready queue, whose priority may have changed during the attempt."""
-    call = calls.get(child.id)
-    if call is None or call.kind != "task":
-        return
-    runtime = runtime_of(child)
-    runtime.position = replace(runtime.position, start_rank=workflow.start_rank)
-    runtime.inherits_priority = new.inherits_priority
-    if new.inherits_priority:
-        child.priority = effective_priority(workflow)
-
-
-def _send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
-    if transitions.live_task(store, signal.task).namespace != signal.namespace:
-        raise Rejection("not_found.task", task=signal.task)
-    try:
-        child = _find_child(store, signal.task, sender)
-        workflows.send_signal(store, SendSignal(signal.task, signal.name, signal.value), child)
-    except Rejection as rejection:
-        if rejection.outcome.reason == "journal_full" and signal.task != sender.id:
-            raise Rejection("delayed.signal", task=signal.task) from None
-        raise
-
-
-def _find_child(store: Store, ancestor: TaskId, task: Task) -> str:
-    """Return the child of `ancestor` that is a task or leads to it through unfinished tasks, or else ""."""
-    for _ in range(MAX_DEPTH):
-        if task.lineage is not None and task.lineage.parent == ancestor:
-            return task.id
-        if task.lineage is None or task.lineage.parent not in store.tasks.records:
-            break
-        task = store.tasks.records[task.lineage.parent]
-    return ""
-
-
 def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, repeated: dict[TaskId, Task]) -> None:
     """Deliver the results of the repeated calls that have succeeded meanwhile, and cancel the cancelled calls."""
     for old in repeated.values():
         if old.state is State.SUCCEEDED:
-            transitions.end_call(store, record.task, transitions.outcome_of(store, old))
+            children.end_call(store, record.task, children.outcome_of(store, old))
     for event in command.records:
         if isinstance(event, CallCancelled) and event.call in record.children and event.call in store.tasks.records:
-            workflows.cancel(store, store.tasks.records[event.call], CALL_CANCELLED)
-
-
-def _check_children(store: Store, record: WorkflowRecord, children: list[NewTask]) -> None:
-    if len(record.all_children) + len(children) > MAX_UNFINISHED_CHILDREN:
-        raise Rejection("delayed.children", limit=MAX_UNFINISHED_CHILDREN)
-    if any(child.key or unique_key_of(child) for child in children):
-        raise Rejection("malformed.child_key")
-    if record.depth >= MAX_DEPTH and any(store.is_workflow(child.handler) for child in children):
-        raise Rejection("too_deep", limit=MAX_DEPTH)
-
-
-def _check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None:
-    """Delay a repeated call until its earlier task has stopped, also if the call is cancelled and submits nothing."""
-    abandoned = store.workflows.abandoned.records.get(task.id)
-    stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
-    for call, record in calls.items():
-        if record.round and (call in store.tasks.records or call in store.stopping.records or call in stopping):
-            raise Rejection("delayed.unfinished", task=call)
+            endings.cancel_gracefully(store, store.tasks.records[event.call], CALL_CANCELLED)
 
 
 def _find_repeated(
@@ -248,18 +163,7 @@ def _mark_ignored(store: Store, child: Task) -> None:
     runtime = runtime_of(child)
     runtime.is_ignored, runtime.failed_while_awaited = True, False
     if not is_unfinished:
-        transitions.replace_row(store, child)
-
-
-def _check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTask]) -> None:
-    """Reject the repetition of a child workflow that has left the history, which would run its steps again."""
-    calls = [new.id for new in forgotten if store.is_workflow(new.handler)]
-    if not calls or record.has_choice:
-        return
-    children = journals.list_submitted_children(journals.read(store, record, 0, record.size_bytes))
-    for call in calls:
-        if call in children:
-            raise Rejection("needs_choice.expired", task=call)
+        rows.replace_row(store, child)
 
 
 def _plan_tasks(
@@ -272,24 +176,3 @@ def _plan_tasks(
     return submit.plan_submission(
         store, tasks, stage.lookup_index, (*stage.found, *found), repeated=failed, is_only_child=is_only_child
     )
-
-
-def _append_records(store: Store, task: Task, command: AppendJournal) -> WorkflowRecord:
-    record = workflows.start(store, task)
-    for event in command.records:
-        workflows.append_record(
-            store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event
-        )
-        if isinstance(event, Raised):
-            record.raised_type = event.error_type
-            store.tasks.touch(task.id)
-            runtime = runtime_of(task)
-            runtime.summary = replace(runtime.summary, failed_calls=event.failed_calls)
-        elif isinstance(event, Called):
-            record.raised_type = None
-    record.next_number = min(command.number + 1, 1 << 48)
-    # Every replay can write these again, so they must not excuse the next timeout.
-    advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
-    workflows.record_status(store, task, record, command.status, advanced=advanced)
-    _restart_timeout(store, task, command.step_timeout_ms)
-    return record

@@ -24,6 +24,9 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
+from quorate.consensus.fsm.history.rows import replace_row
+from quorate.consensus.fsm.lifecycle.peer_failures import assess, record_return
+from quorate.consensus.fsm.lifecycle.transitions import record_event, requeue
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, ReplacedTypes, StoppingAttempt
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.resources.builds import record_build
@@ -31,8 +34,7 @@ from quorate.consensus.fsm.resources.rollouts import record_outcome
 from quorate.consensus.fsm.store.store import HELD, READY, Store
 from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.fsm.tasks.failures import recover_lost_attempt
-from quorate.consensus.fsm.tasks.peer_failures import assess, record_return
-from quorate.consensus.fsm.tasks.transitions import end_call, record_event, replace_row, requeue
+from quorate.consensus.fsm.workflows.children import end_call
 from quorate.consensus.protocol.commands import (
     CloseSession,
     OpenSession,

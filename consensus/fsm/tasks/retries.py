@@ -8,12 +8,13 @@ Invariants:
 
 from typing import NamedTuple
 
+from quorate.consensus.fsm.history import archive
 from quorate.consensus.fsm.resources import namespaces
-from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import FAILED, Store
-from quorate.consensus.fsm.tasks import submit, workflows
+from quorate.consensus.fsm.tasks import submit
 from quorate.consensus.fsm.tasks.deadlines import deadline_for_retry
+from quorate.consensus.fsm.workflows import rewind
 from quorate.consensus.protocol.commands import Done, Rejection, RetryTask
 from quorate.scheduling.model.failures import has_failed_for_caller, retry_point_of, was_retried
 from quorate.scheduling.model.retries import RetryFrom, RetryPoint, find_needed_choice
@@ -58,7 +59,7 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
 def check_choice(store: Store, task: Task, children: RetryPoint, choice: RetryFrom | None) -> None:
     """Reject the retry of an ended workflow that needs another choice. See `RetryTask` for the arguments."""
     point = retry_point_of(task).including(children)
-    if needed := find_needed_choice(point, workflows.find_obstacle(store, task), choice):
+    if needed := find_needed_choice(point, rewind.find_obstacle(store, task), choice):
         raise Rejection("needs_choice", task=task.id, choice=needed)
 
 

@@ -28,7 +28,7 @@ from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
-from quorate.consensus.fsm.tasks import workflows
+from quorate.consensus.fsm.tasks import endings
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, plan_submission
 from quorate.consensus.protocol.commands import (
     DeleteSchedule,
@@ -222,7 +222,7 @@ def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccu
     _plan_task(store, schedule, occurrence)  # An occurrence whose task would be rejected must cancel nothing.
     for task in live_tasks(store, schedule):
         if not (run := store.tasks.records[task]).key_turn:
-            workflows.cancel(store, run, REPLACED)
+            endings.cancel_gracefully(store, run, REPLACED)
     for superseded in schedule.waiting:
         schedule.skipped += 1
         _emit(store, schedule, "skipped", superseded.occurrence_ms)

@@ -15,13 +15,14 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history.tombstones import drop_if_unused
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.records.staging import StagedTask, StagingRecord
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import submit, transitions
+from quorate.consensus.fsm.tasks import endings, submit
 from quorate.consensus.fsm.tasks.effects import error_of
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan
-from quorate.consensus.fsm.tasks.tombstones import drop_if_unused
 from quorate.consensus.protocol.commands import Rejection, StageBatch
 from quorate.scheduling.model.task import NewTask, TaskId, lineage_below
 
@@ -100,7 +101,7 @@ def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
         if task.id not in store.tasks.records and task.id not in store.history.tombstones.records:
             bare = replace(task, key="", digest=b"", options=None, supersedes=None)
             submit.apply_submission(store, SubmissionPlan(new={task.id: bare}, is_charged=True), record.lineage)
-            transitions.fail(store, store.tasks.records[task.id], error_of("submission", rejection.outcome), "")
+            endings.fail(store, store.tasks.records[task.id], error_of("submission", rejection.outcome), "")
         return task.id
     submit.apply_submission(store, plan, record.lineage)
     return TaskId(plan.ids[0])

@@ -18,24 +18,23 @@ from collections.abc import Callable, Iterable
 import msgspec
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history import archive
+from quorate.consensus.fsm.history.retention import delete_rows, footprint_of, is_purged
 from quorate.consensus.fsm.idempotency import find_key_use, record_duplicate
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle.transitions import enqueue, submit_held
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
 from quorate.consensus.fsm.records.keys import KeyUse, name_submission, name_superseded
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
 from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
-from quorate.consensus.fsm.store import archive
 from quorate.consensus.fsm.store.indexes import runtime_of
-from quorate.consensus.fsm.store.journals import mark_workflow
 from quorate.consensus.fsm.store.ownership import check_owned
-from quorate.consensus.fsm.store.retention import delete_rows, footprint_of, is_purged
 from quorate.consensus.fsm.store.store import HELD, Store
-from quorate.consensus.fsm.store.unread_signals import find_receiver
-from quorate.consensus.fsm.tasks import transitions, workflows
+from quorate.consensus.fsm.tasks import endings
 from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
-from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
 from quorate.consensus.fsm.tasks.retry_limits import (
     note_own_options,
     options_for_retry,
@@ -43,7 +42,9 @@ from quorate.consensus.fsm.tasks.retry_limits import (
     queue_for_retry,
     timeout_for_retry,
 )
-from quorate.consensus.fsm.tasks.transitions import enqueue, submit_held
+from quorate.consensus.fsm.workflows import rewind, signals
+from quorate.consensus.fsm.workflows.journals import mark_workflow
+from quorate.consensus.fsm.workflows.unread_signals import find_receiver
 from quorate.consensus.protocol.commands import (
     Done,
     FinishedDependency,
@@ -308,7 +309,7 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if plan.signals:
         for request, _ in plan.signals:
             namespaces.check_open(store, request.namespace)
-        size += workflows.check_start_signals(store, plan.signals)
+        size += signals.check_start_signals(store, plan.signals)
     for replaced, task in plan.replacements.items():
         size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
         namespaces.check_open(store, task.namespace)
@@ -349,7 +350,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     for replaced, new in plan.replacements.items():
         replace_submission(store, store.tasks.records[replaced], _with_declaration(store, new))
     for request, receiver in plan.signals:
-        workflows.send_start_signal(store, request, store.tasks.records[receiver])
+        signals.send_start_signal(store, request, store.tasks.records[receiver])
     if waiting:
         propagate_urgency(store, waiting, first)
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
@@ -402,7 +403,7 @@ def start_next_runs(store: Store) -> None:
         apply_submission(store, plan)
         if dropped_by:
             error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
-            transitions.fail(store, store.tasks.records[run.id], error, "")
+            endings.fail(store, store.tasks.records[run.id], error, "")
 
 
 def _with_declaration(store: Store, task: NewTask) -> NewTask:
@@ -576,7 +577,7 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> No
     if task.id in store.history.tombstones.records:
         retract_notifications(store, store.history.tombstones.drop(task.id))
     archive.revive(store, task)
-    workflows.reopen(store, task, choice)
+    rewind.reopen(store, task, choice)
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
     delete_rows(store, footprint_of(task))
     task.failures = task.peer_failures = task.pending_dependencies = 0
@@ -591,7 +592,7 @@ def is_replaceable(task: Task | NewTask) -> bool:
     """Return whether a task is debounced and still waits for its first attempt."""
     if task.options is None or not task.options.debounce_ms:
         return False
-    return isinstance(task, NewTask) or not (task.started_attempts or task.state is HELD or is_in_failure_handler(task))
+    return isinstance(task, NewTask) or not (task.started_attempts or task.state is HELD or task.is_in_failure_handler)
 
 
 def postpone(store: Store, task: Task) -> None:

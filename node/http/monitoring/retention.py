@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 import structlog
 
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.history.retention import WARNING_RATIO
 from quorate.consensus.fsm.records.history import CapacityLimit, EarlyExpiry, HistoryShare
-from quorate.consensus.fsm.store.retention import WARNING_RATIO
 from quorate.consensus.replica.replica import Replica
 from quorate.node.http.monitoring.runbooks import Finding
 

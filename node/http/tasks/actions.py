@@ -15,7 +15,7 @@ from quorate.api.tasks import (
     TaskInfo,
     TaskRetryRequest,
 )
-from quorate.consensus.fsm.tasks.checkpoint_retention import list_candidates
+from quorate.consensus.fsm.lifecycle.checkpoint_retention import list_candidates
 from quorate.consensus.protocol.commands import Cancel, Command, MakeReady, RestoreCheckpoint
 from quorate.consensus.replica.archives import read_checkpoints
 from quorate.consensus.replica.lookup import preview_retry

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
-from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PurgeTasks, Refused, Unknown
 from quorate.consensus.replica.archives import list_open_calls, read_journal
 from quorate.consensus.replica.keys import build_record_purges

@@ -9,7 +9,7 @@ from quorate.api import workflows as api
 from quorate.api.parameters import PageQuery
 from quorate.api.tasks import TaskInfo
 from quorate.api.workflows import JournalEntryInfo, JournalInfo, PublishedInfo, PublishedQuery
-from quorate.consensus.fsm.queries.tasks import PAGE_BYTES
+from quorate.consensus.fsm.queries.workflows import PAGE_BYTES
 from quorate.consensus.protocol.commands import SendSignal
 from quorate.consensus.protocol.commands.outcomes import reject
 from quorate.consensus.replica.archives import read_journal

@@ -28,7 +28,7 @@ from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.rollout import FULL_SHARE
 from tests.consensus.execution.support import make_planner
 from tests.consensus.fsm.harness import LogHarness, check_claimable, check_invariants, id_of, new
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 from tests.mutation.scenarios.harness import ScenarioCluster
 
 FOR_EVER_MS = 1 << 40

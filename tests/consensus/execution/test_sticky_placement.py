@@ -11,7 +11,7 @@ from quorate.scheduling.model.journal import Tick
 from quorate.scheduling.model.task import Task
 from tests.consensus.execution.support import BUILT_IN, make_planner
 from tests.consensus.fsm.harness import id_of, new
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
 STEAL_DELAY_S = 0.05
 PATIENCE_S = 0.25

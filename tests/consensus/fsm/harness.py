@@ -10,16 +10,16 @@ from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import ApplyResult, SnapshotRestore, StateMachine
 from quorate.consensus.fsm.codec import read_command
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.history import HistoryIndex
 from quorate.consensus.fsm.records.sort_keys import seq_in
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.capacity import Pool
-from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
 from quorate.consensus.fsm.store.throttles import ThrottleQueue
-from quorate.consensus.fsm.tasks import deadlocks
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
+from quorate.consensus.fsm.workflows import deadlocks
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history.archive import RECENT_MS
+from quorate.consensus.fsm.history.retention import footprint_of
 from quorate.consensus.fsm.records.keys import KeyRecord, name_command, read_key
-from quorate.consensus.fsm.store.archive import RECENT_MS
-from quorate.consensus.fsm.store.retention import footprint_of
 from quorate.consensus.protocol.commands import (
     ChangeValue,
     IdempotentCommand,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from quorate.consensus.fsm.tasks.tombstones import IDLE_DELAY_MS
+from quorate.consensus.fsm.history.tombstones import IDLE_DELAY_MS
 from quorate.consensus.protocol.commands import Claim, Submit
 from quorate.scheduling.model.task import Retry
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, is_due, new, ready_head

@@ -7,9 +7,10 @@ from msgspec.structs import replace
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine, dispatch
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects, failures, leases, submit, transitions
+from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects, endings, failures, leases, submit
 from quorate.consensus.protocol.commands import Applied, Cancel, Claim, Done, Finish, Rejection
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
@@ -122,13 +123,13 @@ def never_unblock_dependents(patch: Patcher) -> None:
 
 def drop_history_row(patch: Patcher) -> None:
     """Remove a finished task without writing it to the history."""
-    end = transitions._end
+    end = endings._end
 
     def end_without_a_row(store: Store, task: Task, *rest: Any) -> None:
         end(store, task, *rest)
         store.output.ended.pop()
 
-    patch.setattr(transitions, "_end", end_without_a_row)
+    patch.setattr(endings, "_end", end_without_a_row)
 
 
 def drop_retry_timer(patch: Patcher) -> None:

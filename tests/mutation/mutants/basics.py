@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import Planner
 from quorate.consensus.fsm import ApplyResult, StateMachine, dispatch
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.store import fair_share, tables
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import attempts, leases, submit, transitions
+from quorate.consensus.fsm.tasks import attempts, leases, submit
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Applied, Cancel, Done, Submit
 from quorate.consensus.protocol.commands.outcomes import rejection_of

@@ -2,10 +2,9 @@
 
 from collections.abc import Callable, Collection, Sequence
 
+from quorate.consensus.fsm.history import purge, retention
 from quorate.consensus.fsm.resources import blobs as registry
-from quorate.consensus.fsm.store import retention
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import actions
 from quorate.consensus.replica.blob_scrubber import BlobScrubber
 from quorate.consensus.replica.blobs import BlobStore
 from quorate.scheduling.model.footprint import Footprint
@@ -53,7 +52,7 @@ def keep_blobs_of_purged_tasks(patch: Patcher) -> None:
         if references is not None:
             store.history.blob_rows.put(references)
 
-    patch.setattr(actions, "delete_rows", delete_rows_only)
+    patch.setattr(purge, "delete_rows", delete_rows_only)
 
 
 def verify_blobs_only_when_read(patch: Patcher) -> None:

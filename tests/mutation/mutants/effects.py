@@ -6,11 +6,13 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from quorate.consensus.fsm import dispatch, housekeeping
+from quorate.consensus.fsm.history import purge, tombstones
+from quorate.consensus.fsm.lifecycle import checkpoint_retention, transitions
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.store.attempts import StagingTables
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import actions, checkpoint_retention, checkpoints, effects, tombstones, transitions
+from quorate.consensus.fsm.tasks import checkpoints, effects
 from quorate.consensus.protocol.commands import Applied, Rejection, SaveCheckpoint
 from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.replica.history import HistoryBackfill
@@ -126,12 +128,12 @@ def keep_key_of_purged_task(patch: Patcher) -> None:
         if tombstone.key:
             store.history.tombstones.put(tombstone)
 
-    patch.setattr(actions, "drop", drop_but_for_its_key)
+    patch.setattr(purge, "drop", drop_but_for_its_key)
 
 
 def acknowledge_purge_without_purging(patch: Patcher) -> None:
     """Report a purge as successful without removing the task."""
-    patch.setattr(actions, "_purge_one", lambda _store, _target: "")
+    patch.setattr(purge, "_purge_one", lambda _store, _target: "")
 
 
 def report_erasure_without_compacting(patch: Patcher) -> None:

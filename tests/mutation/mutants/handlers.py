@@ -9,10 +9,12 @@ from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import plan_recovery
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import ApplyResult, StateMachine
+from quorate.consensus.fsm.history import tombstones
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import failures, tombstones, transitions
+from quorate.consensus.fsm.tasks import failures
 from quorate.consensus.protocol.commands import Requeue
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.divergence import DivergenceDetector

@@ -3,8 +3,8 @@
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.coordination import locks, wait_queues
+from quorate.consensus.fsm.history import tombstones
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
-from quorate.consensus.fsm.tasks import tombstones
 from quorate.consensus.leader import leader
 from quorate.consensus.leader.leases import LeaseTimers, LeaseTracker
 from quorate.consensus.protocol.commands import UpdateSession

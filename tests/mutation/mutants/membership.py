@@ -1,7 +1,8 @@
 """Deliberate bugs in cluster membership and quorum calculation."""
 
 from quorate.consensus.admin.membership import VoterReplacer
-from quorate.consensus.fsm.tasks import transitions
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.tasks import endings
 from quorate.consensus.protocol import revocations
 from quorate.consensus.protocol.members import ConfChange, RaftMember
 from quorate.consensus.protocol.ports import PeerId
@@ -111,3 +112,4 @@ def merge_revocations_in_arrival_order(patch: Patcher) -> None:
 def skip_recovery_tracking(patch: Patcher) -> None:
     """Never record that a task is running again after the failure of its peer interrupted it."""
     patch.setattr(transitions, "record_recovery", always(None))
+    patch.setattr(endings, "record_recovery", always(None))

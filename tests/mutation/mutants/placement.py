@@ -5,12 +5,13 @@ from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.delegation import DelegatedClaims
 from quorate.consensus.execution.planner import Planner
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.queries.claimable import ClaimableTasks
 from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.records.resources import PauseRecord
 from quorate.consensus.fsm.store.changes import ScopeChanges
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import claims, leases, transitions
+from quorate.consensus.fsm.tasks import claims, leases
 from quorate.consensus.protocol.commands import PeerDescriptor, WithdrawClaim
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.scheduling.model.task import Task

@@ -7,8 +7,8 @@ from quorate.consensus.admin.supersession import SupersessionDetector
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import recovery
 from quorate.consensus.fsm.coordination import sessions
+from quorate.consensus.fsm.store import workflows
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import workflows
 from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId

@@ -3,10 +3,9 @@
 from msgspec.structs import replace
 
 from quorate.consensus.admin.erasure import Eraser
+from quorate.consensus.fsm.history import archive, retention, tombstones
 from quorate.consensus.fsm.records.history import CapacityLimit, HistoryShare
-from quorate.consensus.fsm.store import archive, retention
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import tombstones
 from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.messages import HistoryReply
 from quorate.consensus.replica.history import HistoryBackfill, HistoryGatedSnapshot

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import retries, workflows
+from quorate.consensus.fsm.tasks import retries
+from quorate.consensus.fsm.workflows import rewind
 from quorate.consensus.protocol.commands import RetryTask
 from quorate.scheduling.model.journal import Raised
 from quorate.scheduling.model.retries import RetryPoint
@@ -55,8 +56,8 @@ def keep_results_of_undone_calls(patch: Patcher) -> None:
 
 def start_again_without_choice(patch: Patcher) -> None:
     """Give every retried workflow a new journal."""
-    reopen = workflows.reopen
-    patch.setattr(workflows, "reopen", lambda store, task, _choice: reopen(store, task, "start"))
+    reopen = rewind.reopen
+    patch.setattr(rewind, "reopen", lambda store, task, _choice: reopen(store, task, "start"))
 
 
 def retry_call_without_its_workflow(patch: Patcher) -> None:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution import placement
 from quorate.consensus.fsm import dispatch, housekeeping
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.records import sort_keys
 from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses, rollouts
@@ -20,13 +21,13 @@ from quorate.consensus.fsm.tasks import (
     deadlines,
     effects,
     eligibility,
+    endings,
     failures,
-    journal_appends,
     leases,
     schedules,
     submit,
-    transitions,
 )
+from quorate.consensus.fsm.workflows import appends
 from quorate.consensus.leader import clock
 from quorate.consensus.leader.clock import LeaderClock, SkewTracker
 from quorate.consensus.leader.cron import CronScheduler
@@ -88,7 +89,7 @@ def starve_plain_tasks(patch: Patcher) -> None:
 
 def reset_priority_of_children(patch: Patcher) -> None:
     """Give the children of a workflow the default priority."""
-    patch.setattr(journal_appends, "effective_priority", always(0))
+    patch.setattr(appends, "effective_priority", always(0))
 
 
 def never_promote(patch: Patcher) -> None:
@@ -315,7 +316,7 @@ def use_failure_handler_result(patch: Patcher) -> None:
     def succeed(store: Store, task: Task, result: bytes) -> None:
         breakers.record_attempt(store, task, breakers.SUCCEEDED)
         store.tasks.touch(task.id)
-        transitions.succeed(store, task, result)
+        endings.succeed(store, task, result)
 
     patch.setattr(failures, "succeed", succeed)
 

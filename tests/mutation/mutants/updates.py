@@ -3,9 +3,8 @@
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import backlogs, unread_signals, updates
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import workflows
+from quorate.consensus.fsm.workflows import backlogs, runs, unread_signals, updates
 from quorate.node.workflows.journal import JournalClient
 from quorate.scheduling.model.journal import FinalWrite, Replied
 from quorate.scheduling.model.task import State, Task
@@ -61,10 +60,10 @@ def write_replies_before_published_values(patch: Patcher) -> None:
 
 def drop_reply_before_return(patch: Patcher) -> None:
     """Commit the result of a workflow without the replies that directly precede it."""
-    record_final_write = workflows.record_final_write
+    record_final_write = runs.record_final_write
 
     def mutated(store: Store, task: Task, write: FinalWrite) -> None:
         records = tuple([record for record in write.records if not isinstance(record, Replied)])
         record_final_write(store, task, replace(write, records=records))
 
-    patch.setattr(workflows, "record_final_write", mutated)
+    patch.setattr(runs, "record_final_write", mutated)

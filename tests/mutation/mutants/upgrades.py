@@ -3,7 +3,7 @@
 from typing import Any
 
 from quorate.consensus.admin.upgrade import UpgradeManager
-from quorate.consensus.fsm.store import archive
+from quorate.consensus.fsm.history import archive
 from quorate.consensus.peer import Peer
 from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.proposer import Proposer

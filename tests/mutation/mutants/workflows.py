@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from quorate.consensus.execution import handler_rpc
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals, unread_signals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import deadlocks, failures, journal_appends, transitions, workflows
+from quorate.consensus.fsm.tasks import endings, failures, journal_appends
+from quorate.consensus.fsm.workflows import appends, children, deadlocks, journals, rewind, runs, unread_signals
 from quorate.consensus.protocol.commands import AppendJournal, Done
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.handler_rpc import RpcResponse
@@ -87,7 +87,7 @@ def replay_at_the_current_time(patch: Patcher) -> None:
 
 def count_timeout_from_claim(patch: Patcher) -> None:
     """Let the timeout of a workflow's attempt run on although the attempt writes."""
-    patch.setattr(journal_appends, "_restart_timeout", lambda _store, _task, _step_timeout_ms: None)
+    patch.setattr(appends, "_restart_timeout", lambda _store, _task, _step_timeout_ms: None)
 
 
 def ignore_divergence(patch: Patcher) -> None:
@@ -119,13 +119,13 @@ def fail_child_after_deploy(patch: Patcher) -> None:
 
 
 def _restart_with(patch: Patcher, signals_read: int) -> None:
-    restart = workflows.restart
+    restart = runs.restart
 
     def mutated(store: Store, task: Task, outcome: Restart) -> None:
         status = replace(outcome.status, signals_read={"number": signals_read})
         restart(store, task, replace(outcome, status=status))
 
-    patch.setattr(workflows, "restart", mutated)
+    patch.setattr(runs, "restart", mutated)
 
 
 def keep_read_signals_on_restart(patch: Patcher) -> None:
@@ -140,7 +140,7 @@ def drop_unread_signals_on_restart(patch: Patcher) -> None:
 
 def suspend_despite_unseen_entries(patch: Patcher) -> None:
     """Suspend a workflow although an event arrived after its attempt had read the journal."""
-    suspend = workflows.suspend
+    suspend = runs.suspend
 
     def mutated(store: Store, task: Task, outcome: Suspend) -> None:
         if not outcome.hold:  # A task without a journal can be held too.
@@ -149,18 +149,18 @@ def suspend_despite_unseen_entries(patch: Patcher) -> None:
             )
         suspend(store, task, outcome)
 
-    patch.setattr(workflows, "suspend", mutated)
+    patch.setattr(runs, "suspend", mutated)
 
 
 def keep_children_of_ended_workflow(patch: Patcher) -> None:
     """Let the children of a failed or cancelled workflow run on."""
-    cancel = workflows.cancel
+    cancel = endings.cancel_gracefully
 
     def mutated(store: Store, task: Task, reason: str) -> None:
-        if reason != workflows.PARENT_ENDED:
+        if reason != endings.PARENT_ENDED:
             cancel(store, task, reason)
 
-    patch.setattr(workflows, "cancel", mutated)
+    patch.setattr(endings, "cancel_gracefully", mutated)
 
 
 def apply_resent_write_again(patch: Patcher) -> None:
@@ -183,7 +183,7 @@ def send_signal_of_resent_write(patch: Patcher) -> None:
         is_resent = record is not None and command.number < record.next_number
         outcome = journal_appends.append(store, command)
         if is_resent and command.signal is not None:
-            journal_appends._send_signal(store, store.tasks.records[command.task], command.signal)
+            appends.send_signal(store, store.tasks.records[command.task], command.signal)
         return outcome
 
     patch.setitem(dispatch.APPLY, AppendJournal, mutated)
@@ -191,8 +191,8 @@ def send_signal_of_resent_write(patch: Patcher) -> None:
 
 def record_rejected_signal_as_sent(patch: Patcher) -> None:
     """Apply a write although the recipient of its signal has ended."""
-    send = journal_appends._send_signal
-    patch.setattr(journal_appends, "_send_signal", lambda *arguments: rejection_of(send, *arguments))
+    send = appends.send_signal
+    patch.setattr(appends, "send_signal", lambda *arguments: rejection_of(send, *arguments))
 
 
 def find_only_finished_workflows(patch: Patcher) -> None:
@@ -206,14 +206,14 @@ def find_only_finished_workflows(patch: Patcher) -> None:
 
 def _restart_after(patch: Patcher, change: Callable[[WorkflowRecord], Callable[[], object]]) -> None:
     """Call `change` before each restart, and the function that it returns after the restart."""
-    restart = workflows.restart
+    restart = runs.restart
 
     def mutated(store: Store, task: Task, outcome: Restart) -> None:
-        finish = change(workflows.start(store, task))
+        finish = change(runs.start(store, task))
         restart(store, task, outcome)
         finish()
 
-    patch.setattr(workflows, "restart", mutated)
+    patch.setattr(runs, "restart", mutated)
 
 
 def drop_cancellation_on_restart(patch: Patcher) -> None:
@@ -249,7 +249,7 @@ def put_late_signals_before_cancellation(patch: Patcher) -> None:
 
 def deliver_outcome_of_stopping_child(patch: Patcher) -> None:
     """Tell a workflow that its child was cancelled while the child's handler is still running."""
-    patch.setattr(transitions, "withhold_outcome", lambda _store, _task, _call: False)
+    patch.setattr(children, "withhold_outcome", lambda _store, _task, _call: False)
 
 
 def keep_bytes_of_replaced_journal(patch: Patcher) -> None:
@@ -290,7 +290,7 @@ def publish_replayed_values(patch: Patcher) -> None:
 
 def keep_published_moments_on_restart(patch: Patcher) -> None:
     """Compare the values of a restarted workflow with the moments of its previous journal."""
-    restart = workflows.restart
+    restart = runs.restart
 
     def mutated(store: Store, task: Task, outcome: Restart) -> None:
         record = store.workflows.journals.records[task.id]
@@ -298,12 +298,12 @@ def keep_published_moments_on_restart(patch: Patcher) -> None:
         restart(store, task, outcome)
         record.published_moments = moments
 
-    patch.setattr(workflows, "restart", mutated)
+    patch.setattr(runs, "restart", mutated)
 
 
 def _choose_versions(patch: Patcher, choose: Callable[[dict[str, VersionedValue], str, bytes], int]) -> None:
     """Give each written value the version that `choose` returns for the earlier values, its name and its data."""
-    publish = workflows.publish
+    publish = runs.publish
 
     def mutated(store: Store, task: Task, record: WorkflowRecord, publications: dict[str, Publication]) -> None:
         old = runtime_of(task).published or {}
@@ -311,7 +311,7 @@ def _choose_versions(patch: Patcher, choose: Callable[[dict[str, VersionedValue]
         new = {name: VersionedValue(each.value, choose(old, name, each.value)) for name, each in publications.items()}
         runtime_of(task).published = old | new
 
-    patch.setattr(workflows, "publish", mutated)
+    patch.setattr(runs, "publish", mutated)
 
 
 def count_versions_by_name(patch: Patcher) -> None:
@@ -341,13 +341,13 @@ def renew_version_of_unchanged_value(patch: Patcher) -> None:
 
 def resume_after_any_attempt(patch: Patcher) -> None:
     """Let an attempt continue the function of the previous one, however that has ended."""
-    begin_attempt = workflows.begin_attempt
+    begin_attempt = runs.begin_attempt
 
     def mutated(store: Store, task: Task) -> None:
         begin_attempt(store, task)
         store.workflows.journals.records[task.id].cached_fence = task.fence
 
-    patch.setattr(workflows, "begin_attempt", mutated)
+    patch.setattr(runs, "begin_attempt", mutated)
 
 
 def continue_stale_cached_function(patch: Patcher) -> None:
@@ -409,17 +409,17 @@ def ignore_pushed_entries(patch: Patcher) -> None:
 
 def release_throttle_while_waiting(patch: Patcher) -> None:
     """Count only the attempts of a workflow against its throttle."""
-    patch.setattr(workflows, "hold_throttle", lambda _store, _task: None)
+    patch.setattr(runs, "hold_throttle", lambda _store, _task: None)
 
 
 def release_throttle_before_cleanup(patch: Patcher) -> None:
     """Free the throttle of an ended workflow while its cancelled children still run."""
-    patch.setattr(journals, "held_key_of", lambda _task: None)
+    patch.setattr(children, "held_key_of", lambda _task: None)
 
 
 def ignore_throttle_deadlocks(patch: Patcher) -> None:
     """Let a workflow wait forever for a child that needs its throttle."""
-    patch.setattr(deadlocks, "_end_deadlock", lambda _store, _knot: None)
+    patch.setattr(deadlocks, "_end_deadlock", lambda _store, _knot, _fail_task: None)
 
 
 def exceed_throttle_without_deploy(patch: Patcher) -> None:
@@ -429,7 +429,7 @@ def exceed_throttle_without_deploy(patch: Patcher) -> None:
 
 def keep_cancellation_on_retry(patch: Patcher) -> None:
     """Remember the cancellation of a workflow that is retried, so that the next one is ignored."""
-    reopen = workflows.reopen
+    reopen = rewind.reopen
 
     def mutated(store: Store, task: Task, choice: RetryFrom | None) -> None:
         record = store.workflows.journals.records.get(task.id)
@@ -438,11 +438,11 @@ def keep_cancellation_on_retry(patch: Patcher) -> None:
         if record is not None:
             record.cancellation = cancellation
 
-    patch.setattr(workflows, "reopen", mutated)
+    patch.setattr(rewind, "reopen", mutated)
 
 
 def _start_journals_at(patch: Patcher, runtime: int) -> None:
-    patch.setattr(workflows, "Started", lambda seed, limits, _level: Started(seed, limits, runtime))
+    patch.setattr(runs, "Started", lambda seed, limits, _level: Started(seed, limits, runtime))
 
 
 def start_journal_at_newest_runtime_version(patch: Patcher) -> None:

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.protocol.commands import Cancel, MakeReady, PurgeTasks
 from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply
 from quorate.consensus.protocol.ports import PeerId

@@ -3,7 +3,7 @@
 from msgspec import json
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
+from quorate.consensus.fsm.history.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import Cancel
 from quorate.netsim.scenario.operations import WorkflowParams
 from quorate.netsim.scenario.scenario import Conditions, Operation, Scenario

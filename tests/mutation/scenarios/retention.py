@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.protocol.commands import Cancel, Command, Limits, PurgeTasks, StartErasure
 from quorate.netsim.checkers.core.client_record import ObservedPurge
 from quorate.netsim.world.workers import HandlerBehavior

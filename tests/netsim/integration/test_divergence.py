@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from quorate.consensus.admin.restore import force_new_cluster
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.resources.builds import rank_build
-from quorate.consensus.fsm.tasks import transitions
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done
 from quorate.consensus.raft import compaction

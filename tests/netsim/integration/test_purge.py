@@ -2,7 +2,7 @@
 
 from msgspec.json import encode
 
-from quorate.consensus.fsm.store.retention import purge_target
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.protocol.commands import Done, PurgeTasks
 from quorate.consensus.replica.lookup import look_up_retry
 from quorate.consensus.replica.settings import PeerSettings

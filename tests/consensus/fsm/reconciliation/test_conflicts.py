@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.fsm.reconciliation import conflicts
 from quorate.consensus.fsm.records.conflicts import ConflictRecord
-from quorate.consensus.fsm.store.retention import purge_target
 from quorate.consensus.protocol.commands import (
     Claim,
     Finish,

@@ -16,7 +16,7 @@ from quorate.conversion.blobs import identify
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
 BLOBS = [identify("default", bytes([number]) * 1_000) for number in range(6)]
 

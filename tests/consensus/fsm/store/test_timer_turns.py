@@ -7,7 +7,7 @@ import pytest
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import TaskId
 from tests.consensus.fsm.harness import check_invariants, copy_of, id_of, new, ready_head
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
 HANDLERS = ("flow", "h")
 WOKEN = range(1, 41)

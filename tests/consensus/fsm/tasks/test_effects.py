@@ -24,7 +24,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.model.effects import Checkpoint, CustomEvent, DeleteValue, PutValue, StagedArrival, checksum_of
 from quorate.scheduling.model.task import TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, content, id_of, new
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 from tests.properties import examples
 
 

@@ -5,8 +5,8 @@ from collections.abc import Callable
 import pytest
 
 from quorate.consensus.fsm import housekeeping
+from quorate.consensus.fsm.history.archive import RECENT_MS
 from quorate.consensus.fsm.store import throttles
-from quorate.consensus.fsm.store.archive import RECENT_MS
 from quorate.consensus.protocol.commands import (
     Finish,
     FinishedDependency,

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
+from quorate.consensus.fsm.history.tombstones import TOMBSTONE_MS
 from quorate.consensus.protocol.commands import (
     Finish,
     Limits,

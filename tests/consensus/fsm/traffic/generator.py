@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import read_command
-from quorate.consensus.fsm.store.retention import footprint_of, purge_target
+from quorate.consensus.fsm.history.retention import footprint_of, purge_target
 from quorate.consensus.protocol.codec import decode_op
 from quorate.consensus.protocol.commands import (
     Cancel,

@@ -1,7 +1,7 @@
 """Tests for peer failure reports."""
 
+from quorate.consensus.fsm.lifecycle.peer_failures import MAX_RECORDS, REASSIGN_MS
 from quorate.consensus.fsm.records.core import PeerFailure
-from quorate.consensus.fsm.tasks.peer_failures import MAX_RECORDS, REASSIGN_MS
 from quorate.consensus.protocol.commands import CloseSession, OpenSession, PeerDescriptor
 from quorate.consensus.protocol.events import PeerFailureEvent
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, check_invariants, copy_of, new

@@ -16,9 +16,9 @@ from contextlib import suppress
 
 import msgspec
 
+from quorate.consensus.fsm.history import retention
 from quorate.consensus.fsm.records.archives import ArchiveCopy, RecentRecord, RestoredPart, TaskArchive
 from quorate.consensus.fsm.records.workflows import JournalChunk, WorkflowRecord
-from quorate.consensus.fsm.store import retention
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.store.workflows import CHUNK_BYTES

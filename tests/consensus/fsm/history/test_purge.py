@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.consensus.fsm.history.retention import spans_of
 from quorate.consensus.fsm.records.core import PURGED_BLOCK_SIZE
-from quorate.consensus.fsm.store.retention import spans_of
 from quorate.consensus.protocol.commands import Cancel, Done, Limits, PurgedTask, PurgeTasks, RetryTask, SetLimits
 from quorate.scheduling.model.footprint import Footprint
 from quorate.scheduling.model.task import TaskId

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import find_successors
+from quorate.consensus.fsm.history.tombstones import TOMBSTONE_MS
 from quorate.consensus.fsm.records.sort_keys import effective_priority
-from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.workflows import CHUNK_BYTES
-from quorate.consensus.fsm.tasks.tombstones import TOMBSTONE_MS
+from quorate.consensus.fsm.workflows import journals
 from quorate.consensus.protocol.commands import (
     Cancel,
     Claim,
@@ -55,7 +55,7 @@ from quorate.scheduling.model.journal import (
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
 from quorate.scheduling.model.task import Retry, TaskError
 from tests.consensus.fsm.harness import START_MS, check_invariants, encode, id_of, is_due, new
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
 DAY_MS = 86_400_000
 ONE = id_of(1)

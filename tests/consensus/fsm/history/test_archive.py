@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.store import archive
-from quorate.consensus.fsm.store.archive import PART_BYTES, RECENT_MS, RESTORED_MS
+from quorate.consensus.fsm.history import archive
+from quorate.consensus.fsm.history.archive import PART_BYTES, RECENT_MS, RESTORED_MS
 from quorate.consensus.protocol.commands import Done, Finish, Limits, RetryTask, SetLimits, SetResult
 from quorate.scheduling.model.journal import Retried
 from tests.consensus.fsm.harness import check_invariants, copy_of, encode, id_of, new
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
 DAY_MS = 24 * 3_600_000
 VALUE = b"1" * 60_000

@@ -1,4 +1,4 @@
-"""The life of a workflow between its attempts: start, suspension, restart, signals, cancellation and retry.
+"""The life of a workflow between its attempts: its start, suspension, restart, interruption and cancellation.
 
 Invariants:
 - No wake-up is lost. A workflow is suspended only if it has seen its whole journal, and every later event wakes it.
@@ -13,17 +13,14 @@ from hashlib import blake2b
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.updates import UPDATE_BYTES
-from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.recovery import next_published_version
-from quorate.consensus.fsm.store import archive, journals, unread_signals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.fsm.store.throttles import held_key_of, queue_key_of
 from quorate.consensus.fsm.store.versions import versions_of
-from quorate.consensus.fsm.tasks import transitions
-from quorate.consensus.protocol.commands import Rejection, SendSignal
+from quorate.consensus.fsm.workflows import journals, signals, unread_signals, updates
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import (
     CLOCK_RESET_MS,
@@ -35,7 +32,6 @@ from quorate.scheduling.model.journal import (
     Released,
     Replied,
     Restart,
-    Retried,
     Signalled,
     SignalSkipped,
     Started,
@@ -46,10 +42,8 @@ from quorate.scheduling.model.journal import (
 )
 from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS, is_held
 from quorate.scheduling.model.published import BEFORE_START, MAX_PUBLISHED_NAMES, Publication, VersionedValue
-from quorate.scheduling.model.retries import Obstacle, RetryFrom
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
-from quorate.scheduling.model.runtime import NO_OUTLOOK
-from quorate.scheduling.model.task import NewTask, State, Task, TaskError, TaskId
+from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
 
@@ -57,8 +51,6 @@ DIVERGENCE_PATIENCE_MS = 600_000
 """How long a diverged workflow is tried again before it is held. This covers a rolling deploy."""
 MIN_DIVERGENCE_DELAY_MS = 1_000
 MAX_DIVERGENCE_DELAY_MS = 30_000
-PARENT_ENDED = "parent_ended"
-"""The `reason` of a child that was cancelled because its workflow failed or was cancelled."""
 
 
 def start(store: Store, task: Task) -> WorkflowRecord:
@@ -193,7 +185,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
         task.state, task.reason, record.hold = State.HELD, outcome.hold, outcome.hold
     elif outcome.hold or is_due or record.length > outcome.status.seen:
         task.state = State.READY
-    elif outcome.wake_at_ms is None and not record.children and _is_full(store, record, is_awaited=True):
+    elif outcome.wake_at_ms is None and not record.children and signals.is_full(store, record, is_awaited=True):
         task.state, task.reason, record.hold = State.HELD, "journal_full", "journal_full"  # No signal could wake it.
     elif outcome.wake_at_ms is None:
         task.state, record.awaited_children = State.BLOCKED, outcome.awaited_children
@@ -292,102 +284,6 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
     return True
 
 
-def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
-    key = command.update_key
-    if key:
-        if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
-            return
-        store.check_lookup(command.lookup_index)
-    task = transitions.live_task(store, command.task)
-    record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
-    if task.runtime is not None and task.runtime.failure_handler.is_active:
-        raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
-    if record is None and declared is not None and not declared.is_workflow:
-        raise Rejection("not_a_workflow", task=task.id, handler=task.handler)
-    if record is not None and _is_full(store, record, is_awaited=command.name in record.awaited):
-        raise Rejection("journal_full", task=task.id)
-    store.check_live_bytes(len(command.value))
-    update = updates.create(store, task, key, command.name, command.value) if key else 0
-    _deliver_signal(store, task, Signalled(command.name, command.value, update, child=child))
-
-
-def check_start_signals(store: Store, signals: list[tuple[NewTask, TaskId]]) -> int:
-    """Check the requests of a batch that signal the given workflows, and return the bytes that they need."""
-    batches: dict[TaskId, list[NewTask]] = {}
-    for request, receiver in signals:
-        batches.setdefault(receiver, []).append(request)
-    for receiver, requests in batches.items():
-        if len(requests) > 1:
-            _check_batch_fits(store, requests, receiver)
-    return sum([_check_start_signal(store, request, receiver) for request, receiver in signals])
-
-
-def _check_batch_fits(store: Store, requests: list[NewTask], receiver: TaskId) -> None:
-    """Reject a batch whose last signal would find the journal full."""
-    earlier_sizes = [len(encode(request)) for request in requests[:-1]]
-    if len(earlier_sizes) >= store.bounds.journal_entries or sum(earlier_sizes) >= store.bounds.journal_bytes:
-        raise Rejection("quota_burst.signals", field="tasks", count=len(requests))
-    record = journals.find_open(store, receiver)
-    if record is not None and journals.used_fraction(store, record, with_signals=True, added=earlier_sizes) >= 1:
-        raise Rejection("too_many_signals", task=receiver)
-
-
-def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int:
-    """Check the signal of a submission, and return the bytes that it needs. The receiver may not exist yet."""
-    signal, options = request.signal, request.options
-    assert signal is not None
-    if options is None or not options.unique_key or options.debounce_ms or request.after:
-        raise Rejection("malformed.signal", field="signal")
-    known = updates.find_recent(store, receiver, request.key) if signal.is_update else None
-    if updates.is_repeated(known, signal.name, signal.value):
-        return 0
-    record, declared = journals.find_open(store, receiver), store.declaration_of(request.handler)
-    if record is None and declared is not None and not declared.is_workflow:
-        raise Rejection("not_a_workflow", task=receiver, handler=request.handler)
-    if record is not None and _is_full(store, record, is_awaited=signal.name in record.awaited):
-        raise Rejection("too_many_signals", task=receiver)
-    return len(encode(request)) + UPDATE_BYTES * signal.is_update
-
-
-def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
-    signal, update = request.signal, 0
-    assert signal is not None
-    assert request.options is not None
-    if signal.is_update:
-        if updates.find_recent(store, task.id, request.key) is not None:
-            return
-        update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
-    # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
-    options = replace(request.options, expires_at_ms=0)
-    start = replace(request, key="", digest=b"", signal=None, waited_ms=0, deadline_ms=0, options=options)
-    declared = store.declaration_of(request.handler)
-    types_digest = b"" if declared is None else declared.types_digest  # A deploy may precede the next run.
-    _deliver_signal(store, task, Signalled(signal.name, signal.value, update, encode((start, types_digest))))
-
-
-def _deliver_signal(store: Store, task: Task, signal: Signalled) -> None:
-    record = journals.open_journal(store, task)
-    record.awaited = tuple([name for name in record.awaited if name != signal.name])
-    transitions.deliver(store, record, signal)
-
-
-def _is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
-    """Return whether a journal rejects a signal. Unread signals must not lock out the one that is awaited."""
-    return journals.used_fraction(store, record, with_signals=True) >= (
-        2 if is_awaited and record.unread_signals else 1
-    )
-
-
-def cancel(store: Store, task: Task, reason: str) -> None:
-    """Cancel an unfinished task, or request the cancellation if it is a started workflow."""
-    if task.runtime is not None and task.runtime.summary.dropped_signals and task.error is not None:
-        # Only the failure handler is left to cancel. The run must end as failed, so that a retry can read its signals.
-        transitions.keep_until_stopped(store, task, needs_stack=False)
-        transitions.fail(store, task, task.error, "")
-    elif not request_cancellation(store, task, reason):
-        transitions.cancel(store, task, reason)
-
-
 def request_cancellation(store: Store, task: Task, reason: str, error: TaskError | None = None) -> bool:
     """Ask a started workflow to clean up and end, with `error` if that is given. Return False for any other task."""
     record = journals.find_open(store, task.id)
@@ -409,13 +305,6 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     return True
 
 
-def cancel_one_abandoned(store: Store, abandoned: AbandonedChildren) -> None:
-    """Cancel one child of a workflow that has failed or was cancelled, unless the child has ended by itself."""
-    child = store.tasks.records.get(store.workflows.pop_child_to_cancel(abandoned))
-    if child is not None:
-        cancel(store, child, PARENT_ENDED)
-
-
 def release(store: Store, task: Task, event: Released) -> None:
     """Tell a started workflow that an operator has ended its hold."""
     end_stall(store, task)
@@ -423,46 +312,3 @@ def release(store: Store, task: Task, event: Released) -> None:
     if record is not None and record.version:
         journals.append(store, record, event)
         record.hold, record.waiting_for = "", None
-
-
-def find_obstacle(store: Store, task: Task) -> Obstacle:
-    """Return why an ended workflow cannot continue from its journal, or "" if it can or has not started."""
-    if task.runtime is None or not task.runtime.has_journal:
-        return ""
-    is_retained = task.id in store.workflows.journals.records or archive.needs_restore(store, task)
-    return task.runtime.retry_outlook.obstacle or ("" if is_retained else "journal_lost")
-
-
-def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
-    """Let a task that is being retried continue from its journal, if it has one, or give it a new journal."""
-    runtime = task.runtime
-    if runtime is None:
-        return
-    starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
-    runtime.held_throttle = None
-    runtime.retry_outlook = NO_OUTLOOK
-    runtime.position = replace(runtime.position, start_rank=0)
-    record = store.workflows.journals.records.get(task.id)
-    if record is not None:
-        with store.workflows.journals.edit(record):
-            record.is_closed = record.timed_out = record.has_started = False
-            record.has_choice = choice is not None
-        if runtime.summary.dropped_signals:
-            transitions.deliver_signals(store, unread_signals.withdraw_dropped(store, task, record))
-    if starts_again:
-        _start_again(store, task, record)
-    elif record is not None:
-        # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
-        if record.version or record.signals or record.cancellation is not None:
-            journals.append(store, record, Retried())
-        record.raised_type = record.cancellation = record.cancellation_error = None
-
-
-def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
-    runtime = runtime_of(task)
-    runtime.has_journal = False
-    runtime.variants = runtime.variants.with_version("")
-    runtime.was_retried = True
-    record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
-    if runtime.published:
-        record.published_moments = dict.fromkeys(runtime.published, BEFORE_START)

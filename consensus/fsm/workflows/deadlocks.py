@@ -14,14 +14,12 @@ Invariants:
 """
 
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
-from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import BLOCKED, READY, Store
 from quorate.consensus.fsm.store.throttles import WaitNode, held_key_of, queue_key_of
-from quorate.consensus.fsm.tasks import transitions, workflows
-from quorate.consensus.fsm.tasks.failures import is_in_failure_handler
+from quorate.consensus.fsm.workflows import journals, runs
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import decode_subset
 from quorate.scheduling.model.runtime import EMPTY_RUNTIME, FailureHandlerRun
@@ -30,7 +28,11 @@ from quorate.scheduling.model.task import Task, TaskError
 ERROR_TYPE = "ThrottleDeadlockError"
 
 
-def resolve(store: Store) -> None:
+FailTask = Callable[[Store, Task, TaskError, str], None]
+"""`tasks.endings.fail`, which this package cannot import."""
+
+
+def resolve(store: Store, fail_task: FailTask) -> None:
     """End each deadlock that the current log entry has formed."""
     suspects = store.throttle_index.suspects
     while suspects:
@@ -41,7 +43,7 @@ def resolve(store: Store) -> None:
             knot = _find_knot(store, node, cleared)
             cleared.add(node)
             if any(isinstance(member, tuple) for member in knot):
-                _end_deadlock(store, knot)
+                _end_deadlock(store, knot, fail_task)
 
 
 def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> Collection[WaitNode]:
@@ -112,7 +114,7 @@ def _is_child(store: Store, task: Task) -> bool:
     return parent is not None and task.id in parent.children
 
 
-def _end_deadlock(store: Store, knot: Collection[WaitNode]) -> None:
+def _end_deadlock(store: Store, knot: Collection[WaitNode], fail_task: FailTask) -> None:
     """Fail or admit the newest task that waits to start. Prefer a child, because its workflow can handle the error."""
     tasks = [store.tasks.records.get(node) for node in knot if not isinstance(node, tuple)]
     queued = [task for task in tasks if task is not None and (task.state is READY or task.pending_dependencies)]
@@ -122,7 +124,7 @@ def _end_deadlock(store: Store, knot: Collection[WaitNode]) -> None:
     if admissible and journals.find_outermost_workflow(store, victim).seq <= _find_last_change(store, knot):
         _admit(store, max(admissible, key=lambda task: (task is victim, task.seq)))
     else:
-        _fail(store, victim)
+        _fail(store, victim, fail_task)
 
 
 def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
@@ -141,19 +143,19 @@ def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
 def _admit(store: Store, task: Task) -> None:
     """Make a queued task a holder of its throttle, beyond the limit."""
     store.leave(task)
-    workflows.hold_throttle(store, task)
+    runs.hold_throttle(store, task)
     store.enter(task)
 
 
-def _fail(store: Store, victim: Task) -> None:
+def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:
     key = queue_key_of(victim) if victim.state is READY else None
     if key is None:
         message = coded("throttle.deadlock_of_dependency", handler=victim.current_handler)
     else:
         message = coded("throttle.deadlock", handler=victim.current_handler, key=key[1])
     error = TaskError.detected(ERROR_TYPE, message)
-    if is_in_failure_handler(victim):
+    if victim.is_in_failure_handler:
         store.tasks.touch(victim.id)
         runtime_of(victim).failure_handler = FailureHandlerRun(is_active=True, error=error)
         error = victim.error or error
-    transitions.fail(store, victim, error, "")  # A failure handler would wait for the same throttle.
+    fail_task(store, victim, error, "")  # A failure handler would wait for the same throttle.

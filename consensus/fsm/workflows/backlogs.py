@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.backlogs import BacklogSignal
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import journals
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.workflows import journals
 from quorate.scheduling.model.journal import JournalEntry, Signalled
 
 FIRST_PAGE_SIGNALS = 16

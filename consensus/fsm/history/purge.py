@@ -1,20 +1,16 @@
-"""Operator actions on tasks: purging ended tasks and changing the priority of unfinished ones.
+"""The purge of ended tasks and archived records at an operator's request.
 
 Invariant: an unfinished task, or one on which an unfinished task depends, is never purged.
 """
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history import archive
+from quorate.consensus.fsm.history.retention import delete_rows, is_purged, is_retained
+from quorate.consensus.fsm.history.tombstones import drop
 from quorate.consensus.fsm.records.core import NotifyState
-from quorate.consensus.fsm.resources.priority import pass_priority_to_children, propagate_urgency, update_boost
-from quorate.consensus.fsm.store import archive
-from quorate.consensus.fsm.store.retention import delete_rows, is_purged, is_retained
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks.tombstones import drop
-from quorate.consensus.fsm.tasks.transitions import live_task, record_event
 from quorate.consensus.protocol.commands import Done, PurgedTask, PurgeRecords, PurgeTasks
-from quorate.consensus.protocol.commands.resources import SetPriority
-from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import TaskId
 
 
@@ -71,19 +67,3 @@ def purge_records(store: Store, command: PurgeRecords) -> None:
     for task, footprint in command.records:
         if task not in store.tasks.records and not is_needed(store, task):
             delete_rows(store, footprint)
-
-
-def set_priority(store: Store, command: SetPriority) -> None:
-    """Change the priority of an unfinished task. For a running task, the new priority applies to later attempts."""
-    task, offset_ms = live_task(store, command.task), command.priority_offset_ms
-    with store.reorder(task):
-        task.priority = command.priority
-        if task.runtime is not None:
-            task.runtime.inherits_priority = False
-        if task.options is not None or offset_ms is not None:
-            task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
-        update_boost(store, task)
-    record_event(store, task, "prioritized", str(command.priority))
-    propagate_urgency(store, [task], store.now.seq + 1)
-    store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
-    pass_priority_to_children(store, task)

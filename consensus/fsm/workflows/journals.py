@@ -1,34 +1,26 @@
-"""The storage of workflow journals.
+"""Opening, appending to and reading the journals of workflows.
 
-Invariants:
-- Entries are stored encoded, in small chunks. An append changes only the last chunk, so its cost, including that of
-  the state hash and of a snapshot in progress, does not depend on the length of the journal.
-- A journal counts towards `Limits.live_bytes`. When its workflow ends, it moves to the history (see `archive.py`).
+Invariant: a journal counts towards `Limits.live_bytes`. When its workflow ends, it moves to the history (see
+`history/archive.py`).
 """
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 
-from msgspec.structs import replace
-
-from quorate.consensus.fsm.records.workflows import AbandonedChildren, JournalChunk, WorkflowRecord
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.records.workflows import JournalChunk, WorkflowRecord
 from quorate.consensus.fsm.store.indexes import runtime_of
-from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.store import BLOCKED, SCHEDULED, Store
 from quorate.consensus.fsm.store.tables import encode
-from quorate.consensus.fsm.store.throttles import held_key_of
 from quorate.scheduling.model.journal import (
     Called,
     Ended,
     JournalEntry,
     JournalEvent,
     Observed,
-    Raised,
     Signalled,
-    find_failure,
 )
-from quorate.scheduling.model.retries import RetryPoint, select_names
-from quorate.scheduling.model.runtime import TaskRuntime
-from quorate.scheduling.model.task import State, Task, TaskId
+from quorate.scheduling.model.task import Task, TaskId
 
 
 def find_open(store: Store, task: TaskId) -> WorkflowRecord | None:
@@ -140,44 +132,6 @@ def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[Jour
         append(store, record, entry.event, entry.at_ms)
 
 
-def close(store: Store, task: Task, *, has_succeeded: bool) -> None:
-    """Close a task's open journal, if any. Unless the workflow succeeded, cancel its children."""
-    record = find_open(store, task.id)
-    if record is None:
-        return
-    store.workflows.journals.touch(task.id)
-    uncache(store, record)
-    runtime = runtime_of(task)
-    if record.raised_type is None and record.cancellation is not None:
-        runtime.note_obstacle("interrupted")
-    if not has_succeeded:
-        _prepare_retry(store, record, runtime)
-    if record.children or record.earlier_children:
-        _leave_children(store, task, record, has_succeeded=has_succeeded)
-    runtime.summary = replace(
-        runtime.summary, journal_length=record.length, progress=record.progress, unread_signals=record.unread_signals
-    )
-    with store.workflows.journals.edit(record):
-        record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
-        record.backlog, record.earlier_children = 0, []
-        record.is_closed = True
-
-
-def _prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) -> None:
-    """Note in a workflow that is ending what a retry would do, so that a preview does not read its journal."""
-    entries = read(store, record, 0, record.size_bytes)
-    failure = find_failure(entries)
-    if failure is not None and isinstance(failure.event, Raised):
-        raised = failure.event
-    else:  # The function was ended from outside, so it has not reported which of its calls were undone.
-        calls = [entry.event for entry in entries if isinstance(entry.event, Called)]
-        raised = Raised(point=RetryPoint(completed=select_names([call.name for call in calls if call.can_take_effect])))
-    repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
-    children = list_submitted_children(entries).items()
-    workflows = {call: name for call, name in children if call in repeated and store.is_workflow(name)}
-    runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
-
-
 def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str]:
     """Return the handler of each call for which a child was created."""
     # A call that was never submitted ends in the write that records it.
@@ -189,32 +143,6 @@ def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str
     }
 
 
-def _leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succeeded: bool) -> None:
-    """Cancel the children of a workflow that ends. It keeps its throttle until the cancelled ones have stopped."""
-    if has_succeeded:
-        to_cancel, spared = [], record.all_children
-    elif task.state is State.CANCELLED or record.cancellation is not None:
-        to_cancel, spared = record.all_children, []
-    else:
-        to_cancel, spared = record.children, record.earlier_children  # A retry could not repeat the earlier ones.
-    has_throttle = held_key_of(task) is not None
-    stopping = [child for child in spared if has_throttle and _is_stopping(store.tasks.records.get(child))]
-    if to_cancel or stopping:
-        _abandon(store, task, to_cancel + stopping, to_cancel=to_cancel)
-
-
-def _is_stopping(child: Task | None) -> bool:
-    return child is None or (child.runtime is not None and child.runtime.is_cancelling)
-
-
-def _abandon(store: Store, task: Task, children: list[TaskId], *, to_cancel: list[TaskId]) -> None:
-    earlier = store.workflows.abandoned.records.get(task.id) or AbandonedChildren(task.id)
-    children, to_cancel = children + earlier.children, to_cancel + earlier.to_cancel
-    store.workflows.abandoned.put(
-        AbandonedChildren(task.id, children, to_cancel, None, task.schedule, held_key_of(task))
-    )
-
-
 def find_outermost_workflow(store: Store, task: Task) -> Task:
     """Return the first unfinished workflow in the chain of calls that ends with a task, or else the task itself."""
     while task.lineage is not None:
@@ -224,3 +152,10 @@ def find_outermost_workflow(store: Store, task: Task) -> Task:
             break
         task = parent
     return task
+
+
+def deliver(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
+    """Append an event to an open journal, and wake the workflow if it is suspended and not held."""
+    announce(store, record, event)
+    if record.waiting_for is not None and (task := store.tasks.records[record.task]).state in (SCHEDULED, BLOCKED):
+        transitions.make_ready(store, task)

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
+from quorate.consensus.fsm.history.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
 from quorate.consensus.fsm.records.history import EarlyExpiry
-from quorate.consensus.fsm.tasks.tombstones import MIN_TOMBSTONE_MS, TOMBSTONE_MS
 from quorate.consensus.protocol.commands import FinishedDependency, Limits, RetryTask, SetLimits, Submit
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import State

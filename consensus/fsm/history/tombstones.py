@@ -10,8 +10,8 @@ deletion raises `lookup_floor`, and commands based on such a search are rejected
 from collections.abc import Callable
 from typing import Any
 
+from quorate.consensus.fsm.history.archive import RECENT_MS
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
-from quorate.consensus.fsm.store.archive import RECENT_MS
 from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.task import TaskId
 

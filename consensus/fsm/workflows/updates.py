@@ -8,12 +8,12 @@ Invariants:
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history import archive
 from quorate.consensus.fsm.records.keys import KeyRecord, KeyUse, hash_bytes, name_submission, name_update
 from quorate.consensus.fsm.records.updates import UpdateRecord, read_update
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
-from quorate.consensus.fsm.store import archive
-from quorate.consensus.fsm.store.journals import read
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.workflows.journals import read
 from quorate.consensus.protocol.commands import Rejection
 from quorate.consensus.protocol.levels import pack
 from quorate.conversion.blobs import find_blobs

@@ -21,9 +21,9 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.workflows import InheritedFate, NextRun, WorkflowRecord
-from quorate.consensus.fsm.store import backlogs, journals, updates
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.workflows import backlogs, journals, updates
 from quorate.scheduling.model.journal import (
     Called,
     CancelRequested,
@@ -95,7 +95,7 @@ def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId 
         return None
     for seq in store.unique_keys.iter_seqs(key):
         holder = store.by_seq[seq]
-        if holder.id != ending and not (holder.runtime is not None and holder.runtime.failure_handler.is_active):
+        if holder.id != ending and not holder.is_in_failure_handler:
             return holder.id
     return None
 

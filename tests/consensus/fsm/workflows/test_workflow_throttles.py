@@ -11,7 +11,7 @@ from quorate.scheduling.model.journal import CallCancelled, Restart, Suspend, en
 from quorate.scheduling.model.options import HandlerCall, TaskOptions, Throttle
 from quorate.scheduling.model.task import NewTask
 from tests.consensus.fsm.harness import check_invariants, copy_of, id_of, new
-from tests.consensus.fsm.tasks.workflow_harness import WorkflowHarness
+from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
 
 def limit(key: str = "k", running: int = 1, **fields: Any) -> TaskOptions:

@@ -1,0 +1,63 @@
+"""The creation of an ended task's row in the history, and of its tombstone.
+
+Invariant: a row never changes. A task whose record changes after its end gets a new row, and the old one is deleted.
+"""
+
+from quorate.consensus.fsm.history import archive, retention
+from quorate.consensus.fsm.records.core import NotifyState, Tombstone
+from quorate.consensus.fsm.store.store import COMPLETE, Store
+from quorate.consensus.fsm.store.tables import encode
+from quorate.conversion.blobs import BlobId, find_blobs
+from quorate.scheduling.model.task import Task, all_arguments, total_args_bytes
+
+
+def replace_row(store: Store, task: Task) -> None:
+    """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
+    tombstone, old = store.history.tombstones.records.get(task.id), store.history.blob_rows.records.get(task.end_seq)
+    retention.delete_rows(store, retention.footprint_of(task))
+    blobs = [] if old is None else old.blobs
+    if tombstone is None:
+        add_row(store, task, blobs, COMPLETE)
+    else:
+        add_row(store, task, blobs, tombstone.notify_state, tombstone.notified_seq)
+
+
+def add_row(
+    store: Store, task: Task, archived_blobs: list[BlobId], notify_state: NotifyState, notified_seq: int = 0
+) -> None:
+    """Give an ended task a new row in the history, and the tombstone that stays in the replicated state for a while."""
+    now = store.now
+    now.end_seq += 1
+    follows_archive = task.archive is not None and not task.end_seq
+    task.end_seq, task.ended_age = now.end_seq, retention.current_age(store)
+    payload_bytes = retention.payload_bytes(task)
+    task.history_bytes = retention.estimate_task_bytes(task, payload_bytes)
+    result, task.result = task.result, None
+    packed = encode(task)
+    task.result = result
+    handled = task.runtime.failure_handler.result if task.runtime is not None else None
+    args_bytes = len(task.args) if task.options is None else total_args_bytes(task)
+    tombstone = Tombstone(
+        task.id,
+        task.seq,
+        task.namespace,
+        task.key,
+        task.digest,
+        task.state,
+        result,
+        now.index,
+        task.end_seq,
+        archive.removal_time(store),
+        args_bytes + len(result or b"") + len(handled or b""),
+        packed,
+        notify_state,
+        notified_seq,
+        payload_bytes,
+    )
+    store.history.tombstones.put(tombstone)
+    store.output.ended.append(task)
+    retention.count_rows(store, retention.footprint_of(task), starts_block=not follows_archive)
+    if store.blobs.records:
+        blobs = find_blobs(b"".join([all_arguments(task), result or b"", handled or b""]))
+        retention.retain_blobs(store, task.id, retention.footprints_of(task), [*blobs, *archived_blobs])
+    retention.enforce_limits(store)

@@ -1,0 +1,300 @@
+"""Task state transitions, and the fencing token check for commands sent on behalf of an attempt.
+
+`tasks/endings.py` has the transitions to a terminal state, and `workflows/runs.py` chooses the state of a workflow that
+suspends. `tasks/leases.py` requeues a task that was wrongly suspected of crashing peers, and
+`reconciliation/adoption.py` applies results from a minority partition.
+
+Invariants:
+- Each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and emits one
+  `TaskEvent`.
+- An attempt can commit an outcome or save a checkpoint only while it is the task's running attempt. After a
+  cancellation, timeout or lease expiry, its commands are rejected with `stale_fence`.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.lifecycle.checkpoint_retention import describe_resume_point
+from quorate.consensus.fsm.lifecycle.peer_failures import record_recovery
+from quorate.consensus.fsm.records.coordination import attempt_lease
+from quorate.consensus.fsm.records.core import StoppingAttempt
+from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
+from quorate.consensus.fsm.resources.priority import find_overtaken, update_boost
+from quorate.consensus.fsm.resources.rollouts import assign_variants
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.store import (
+    BLOCKED,
+    HELD,
+    READY,
+    RUNNING,
+    SCHEDULED,
+    Store,
+)
+from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.protocol.commands import Rejection
+from quorate.consensus.protocol.commands.entry import AttemptCommand
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.scheduling.messages import Detail, truncate
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
+from quorate.scheduling.model.task import (
+    MAX_TIMELINE_EVENTS,
+    Task,
+    TaskId,
+    TimelineEvent,
+    unique_key_of,
+)
+from quorate.scheduling.policy.priority import is_promotion_turn
+
+DETAIL_CHARS = 200
+NEEDS_INTERVENTION = "needs_intervention"
+"""The `reason` of a task that a recovery strategy has held for an operator."""
+CUSTOM_EVENT = "event"
+"""Event kind of the custom events that handlers emit."""
+
+
+_timeline_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
+
+
+def record_event(store: Store, task: Task, kind: str, detail: Detail = "") -> None:
+    """Append an event to the task's timeline and publish it to the event stream.
+
+    A long `detail` is truncated. Events that handlers emit are exempt, because their size has already been checked.
+    """
+    stamp = store.now.stamp
+    if detail and kind != CUSTOM_EVENT:
+        detail = truncate(detail, DETAIL_CHARS)
+    if task.event_count >= MAX_TIMELINE_EVENTS:
+        task.timeline = _without_oldest(task.timeline)
+    task.timeline += encode(TimelineEvent(kind, stamp, task.attempt, task.peer, detail))
+    task.event_count += 1
+    store.output.events.append(
+        TaskEvent(
+            kind,
+            task.id,
+            task.namespace,
+            task.queue,
+            task.handler,
+            task.state,
+            stamp,
+            task.attempt,
+            task.fence,
+            task.peer,
+            task.incarnation,
+            detail,
+            task,
+        )
+    )
+
+
+def enqueue(store: Store, task: Task, kind: str) -> None:
+    """Move a task to `blocked`, `scheduled` or `ready`, according to its dependencies and start time.
+
+    The caller must have removed the task from the indexes of its previous state.
+    """
+    if task.pending_dependencies:
+        task.state = BLOCKED
+    elif task.not_before_ms and (start := _pending_start(store, task)):
+        task.state, (task.due_ms, task.due_by_age) = SCHEDULED, start
+    else:
+        _mark_ready(store, task)
+    task.reason = ""
+    store.enter(task)
+    record_event(store, task, kind, "" if task.state is READY else str(task.state))
+
+
+def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
+    """Return `due_ms` and `due_by_age` for a task whose delay or start time has not passed."""
+    if task.runtime is not None and (until := task.runtime.delay.until_age):
+        return (until, True) if until > store.age else None
+    return (task.not_before_ms, False) if task.not_before_ms > store.scheduling_ms else None
+
+
+def _mark_ready(store: Store, task: Task) -> None:
+    task.state, task.due_ms, task.due_by_age = READY, 0, False
+    task.ready_stamp, task.ready_elapsed = store.now.stamp, store.now.elapsed
+    if task.runtime is not None:
+        task.runtime.position = task.runtime.position.for_next_wait()
+    update_boost(store, task)
+
+
+def submit_held(store: Store, task: Task) -> None:
+    """Put a new task into the `held` state, as its submitter or an outbox requested."""
+    task.state = HELD
+    store.enter(task)
+    record_event(store, task, "submitted", "held")
+
+
+def unblock(store: Store, task: Task) -> None:
+    """Unblock a task whose dependencies have all ended."""
+    store.tasks.touch(task.id)
+    store.leave(task)
+    enqueue(store, task, "scheduled" if _pending_start(store, task) else "ready")
+
+
+def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
+    """Move a scheduled task that is due, or a workflow that can continue, to the ready queue."""
+    store.tasks.touch(task.id)
+    store.leave(task)
+    _mark_ready(store, task)
+    if by_timer and task.runtime is not None and task.runtime.has_journal:
+        task.runtime.position = replace(task.runtime.position, is_woken_by_timer=True)
+    task.reason = task.reason if task.reason in RETRIED_HOLDS else ""
+    store.enter(task)
+    record_event(store, task, "ready")
+
+
+def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
+    """Start a new attempt of a ready task on a peer, with a new fencing token."""
+    now = store.now
+    store.tasks.touch(task.id)
+    if store.ready.active > 1:
+        store.ready.charge(task)
+    if task.options is not None:
+        store.throttle_index.start(task, now.elapsed)
+        store.timers.stop_expiry(task)
+    now.fence += 1
+    overtaken = find_overtaken(store, task) if is_promotion_turn(now.fence) else None
+    store.leave(task)
+    task.state, task.reason, task.peer, task.incarnation = RUNNING, "", peer, incarnation
+    task.attempt, task.fence, task.started_stamp = task.started_attempts + 1, now.fence, now.stamp
+    if task.timeout_ms:
+        task.due_ms = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms
+    store.enter(task)
+    if overtaken is not None:
+        with store.reorder(overtaken):
+            runtime = runtime_of(overtaken)
+            runtime.position = replace(runtime.position, is_promoted=True)
+    adjust_running(store, peer, 1)
+    if store.breaker_index.tripped:
+        start_probe(store, task)
+    if store.rollouts.records or task.runtime is not None:
+        assign_variants(store, task)
+    if store.peer_failures.recovering:
+        record_recovery(store, task)
+    record_event(store, task, "running", describe_resume_point(store, task.id) if store.checkpoints.records else "")
+
+
+def adjust_running(store: Store, peer: str, change: int) -> None:
+    """Add `change` to a peer's count of running attempts."""
+    session = store.sessions.records.get(peer)
+    if session is not None:
+        store.sessions.touch(peer)
+        session.running += change
+
+
+def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
+    """Let a task's running attempt, if any, keep what it holds until its peer reports that the handler has stopped.
+
+    Call this before a transition that does not result from the end of the handler.
+    """
+    session = store.sessions.records.get(task.peer) if task.state is RUNNING else None
+    if session is None or session.incarnation != task.incarnation or task.id in store.stopping.records:
+        return
+    options = task.options
+    attempt = StoppingAttempt(
+        task.id,
+        task.fence,
+        task.peer,
+        task.incarnation,
+        task.namespace,
+        None if task.throttle is None else task.throttle.key,
+        unique_key_of(task),
+        {} if options is None else options.requires,
+        # While the failure handler runs, the task's error describes an earlier attempt.
+        needs_stack and not task.is_in_failure_handler,
+        schedule=task.schedule,
+    )
+    store.stopping.put(attempt)
+
+
+def stop(store: Store, task: Task) -> None:
+    """Prepare a task for a state change by removing it from the indexes of its current state.
+
+    If it is running, also release its worker slot and, unless the attempt is stopping, its locks.
+    The tasks that it has staged in batches are discarded unless they are committed. `task.peer` is not cleared.
+    """
+    store.tasks.touch(task.id)
+    store.leave(task)
+    if task.state is RUNNING:
+        adjust_running(store, task.peer, -1)
+        if store.staging.attempts.records:
+            store.staging.decide(task.id, "discarded")
+        if store.breaker_index.tripped:
+            end_probe(store, task)
+        if (store.leases.requests or store.leases.keys) and task.id not in store.stopping.records:
+            store.leases.orphan(attempt_lease(task))
+    elif task.state is SCHEDULED:
+        task.reason = ""
+    task.due_ms, task.due_by_age = 0, False
+
+
+def _leave_peer(store: Store, task: Task, kind: str, detail: Detail) -> None:
+    """Index a task in its new state, and clear its peer once the timeline event has recorded it."""
+    store.enter(task)
+    record_event(store, task, kind, detail)
+    task.peer, task.incarnation = "", 0
+
+
+def requeue(store: Store, task: Task, kind: str, detail: Detail) -> None:
+    """Put a running task back in the ready queue, at the position that it had before it started."""
+    stop(store, task)
+    task.state = READY
+    _leave_peer(store, task, kind, detail)
+
+
+def quarantine(store: Store, task: Task, detail: Detail) -> None:
+    """Hold a running task that is suspected of crashing peers."""
+    stop(store, task)
+    task.state, task.reason = HELD, "quarantined"
+    _leave_peer(store, task, "quarantined", detail)
+
+
+def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: Detail) -> None:
+    """Schedule another attempt after `delay_ms`. `kind` is `retrying`, `snoozed` or, if a peer was lost, `requeued`."""
+    stop(store, task)
+    task.state, task.due_ms, task.due_by_age = SCHEDULED, store.age + delay_ms, True
+    task.reason = "" if kind == "snoozed" else RETRYING
+    _leave_peer(store, task, kind, detail)
+
+
+def park(store: Store, task: Task, detail: Detail) -> None:
+    """Hold an unfinished task until an operator intervenes."""
+    stop(store, task)
+    task.state, task.reason = HELD, NEEDS_INTERVENTION
+    _leave_peer(store, task, "parked", detail)
+
+
+def end_attempt(store: Store, task: Task, kind: str, detail: Detail) -> None:
+    """Complete a suspension, a restart or the change to the failure handler, after `stop` and the change of state."""
+    if task.state is READY:
+        _mark_ready(store, task)
+    _leave_peer(store, task, kind, detail)
+
+
+def live_task(store: Store, task: TaskId) -> Task:
+    """Return an unfinished task, or reject the command."""
+    if task in store.tasks.records:
+        return store.tasks.records[task]
+    if task in store.history.tombstones.records:
+        raise Rejection("already_ended.task", task=task, state=store.history.tombstones.records[task].state)
+    raise Rejection("not_found.task", task=task)
+
+
+def _without_oldest(timeline: bytes) -> bytes:
+    """Return an encoded task timeline without its oldest event.
+
+    The timeline consists of concatenated msgpack values, so it is decoded as a list by prepending an array header.
+    """
+    try:
+        events = _timeline_decoder.decode(b"\xdc" + MAX_TIMELINE_EVENTS.to_bytes(2, "big") + timeline)
+    except msgspec.MsgspecError:
+        return b""
+    return timeline[len(bytes(events[0])) :]
+
+
+def check_fence(store: Store, command: AttemptCommand) -> Task:
+    """Return the task of a command, or reject the command unless it has the token of the task's running attempt."""
+    task = store.tasks.records.get(command.task)
+    if task is None or task.state is not RUNNING or task.fence != command.fence:
+        raise Rejection("stale_fence", field="fence", fence=command.fence, task=command.task)
+    return task

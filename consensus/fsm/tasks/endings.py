@@ -1,0 +1,111 @@
+"""The end of a task: its success, failure or cancellation, and everything that follows in the same log entry.
+
+Invariant: every task ends through `_end`, which tells its workflow, frees its unique key and gives it a row in the
+history. Its dependents are notified later, by housekeeping.
+"""
+
+from quorate.consensus.fsm.history import archive, retention, rows
+from quorate.consensus.fsm.history.tombstones import drop_if_unused
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle.checkpoint_retention import discard_unneeded
+from quorate.consensus.fsm.lifecycle.peer_failures import close_plan, record_recovery
+from quorate.consensus.fsm.lifecycle.transitions import DETAIL_CHARS
+from quorate.consensus.fsm.records.workflows import AbandonedChildren
+from quorate.consensus.fsm.resources.priority import record_run_time
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.store import CANCELLED, COMPLETE, FAILED, PENDING, SUCCEEDED, Store
+from quorate.consensus.fsm.workflows import children, closing, runs, signals
+from quorate.consensus.protocol.commands import FinishedDependency
+from quorate.scheduling.messages import Detail
+from quorate.scheduling.model.task import State, Task, TaskError, unique_key_of
+
+
+def succeed(store: Store, task: Task, result: bytes) -> None:
+    record_run_time(store, task)
+    transitions.stop(store, task)
+    task.result, task.error = result, None
+    _end(store, task, SUCCEEDED, "")
+
+
+def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
+    """Fail an unfinished task permanently, whether it is running or waiting."""
+    transitions.stop(store, task)
+    task.error, task.reason = error, reason
+    _end(store, task, FAILED, reason or error.type)
+
+
+def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) -> None:
+    if not has_stopped:
+        transitions.keep_until_stopped(store, task, needs_stack=True)
+    transitions.stop(store, task)
+    task.reason = reason[:DETAIL_CHARS]
+    _end(store, task, CANCELLED, reason)
+
+
+def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
+    """Move a task to a terminal state, and queue its final record to be written to the task history."""
+    if task.runtime is not None:
+        close_plan(task, "ended")
+    task.state, task.ended_stamp = state, store.now.stamp
+    if task.lineage is not None:
+        children.note_caller(store, task, task.lineage.parent)
+    transitions.record_event(store, task, str(state), detail)
+    if store.workflows.journals.records or store.workflows.abandoned.records:
+        signals.hand_over_unread(store, task, state)
+        closing.close_journal(store, task, has_succeeded=state is SUCCEEDED)
+        store.throttle_index.suspect(task.id)
+        if task.lineage is not None:
+            children.end_call(store, task.lineage.parent, children.outcome_of(store, task))
+    if store.checkpoints.records:
+        discard_unneeded(store, task.id, state)
+    if store.peer_failures.recovering:
+        record_recovery(store, task)
+    store.tasks.drop(task.id)
+    store.detach(task)
+    if store.unique_keys.waiting and (unique_key := unique_key_of(task)) is not None:
+        store.pass_on_unique_key(unique_key)
+    dependencies = _keep_dependencies(store, task) if state is FAILED else []
+    task.is_failure = retention.is_failure_row(task)
+    archived_blobs = archive.save(store, task, dependencies)
+    rows.add_row(store, task, archived_blobs, PENDING if task.id in store.graph.dependents else COMPLETE)
+    for dependency in task.after:
+        store.stale_priorities[dependency] = None
+        drop_if_unused(store, dependency)
+
+
+def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
+    """Return the outcomes that let a failed task run, and retain the dependencies that have no such outcome yet."""
+    if task.id in store.graph.dependents:
+        runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.
+    outcomes = []
+    for dependency in task.after:
+        # Neither record exists if a minority partition's failure replaces the outcome of an old task.
+        unfinished, ended = store.tasks.records.get(dependency), store.history.tombstones.records.get(dependency)
+        if unfinished is not None:
+            store.tasks.touch(dependency)
+            runtime_of(unfinished).is_needed_for_retry = True
+        elif ended is not None and (ended.state is SUCCEEDED or task.run_after_failure):
+            producer = ended.producer if (record := ended.record) is None else record.producer
+            outcomes.append(FinishedDependency(ended.id, ended.state, ended.result, producer))
+    return outcomes
+
+
+PARENT_ENDED = "parent_ended"
+"""The `reason` of a child that was cancelled because its workflow failed or was cancelled."""
+
+
+def cancel_gracefully(store: Store, task: Task, reason: str) -> None:
+    """Cancel an unfinished task, or request the cancellation if it is a started workflow."""
+    if task.runtime is not None and task.runtime.summary.dropped_signals and task.error is not None:
+        # Only the failure handler is left to cancel. The run must end as failed, so that a retry can read its signals.
+        transitions.keep_until_stopped(store, task, needs_stack=False)
+        fail(store, task, task.error, "")
+    elif not runs.request_cancellation(store, task, reason):
+        cancel(store, task, reason)
+
+
+def cancel_one_abandoned(store: Store, abandoned: AbandonedChildren) -> None:
+    """Cancel one child of a workflow that has failed or was cancelled, unless the child has ended by itself."""
+    child = store.tasks.records.get(store.workflows.pop_child_to_cancel(abandoned))
+    if child is not None:
+        cancel_gracefully(store, child, PARENT_ENDED)

@@ -1,0 +1,117 @@
+"""The outcomes of a workflow's children, and the children that it abandons when it ends.
+
+A child is *abandoned* if its workflow ends first. Housekeeping cancels it, unless the workflow has succeeded.
+
+Invariant: a workflow receives the outcome of a child only after the child's handler and all its abandoned descendants
+have stopped, so a compensation cannot overtake the call that it undoes.
+"""
+
+from quorate.consensus.fsm.records.workflows import AbandonedChildren, WorkflowRecord
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.store import FAILED, SUCCEEDED, Store
+from quorate.consensus.fsm.store.throttles import held_key_of
+from quorate.consensus.fsm.workflows import journals
+from quorate.scheduling.model.failures import list_causes, retry_point_of
+from quorate.scheduling.model.journal import TEXT_MAX, Ended
+from quorate.scheduling.model.task import State, Task, TaskId
+
+
+def outcome_of(store: Store, task: Task) -> Ended:
+    """Describe an ended task for the journal of its workflow."""
+    namespace = "" if task.lineage is None or task.lineage.parent_namespace == task.namespace else task.namespace
+    error = task.error if task.state is FAILED else None
+    failed_calls = () if error is None else list_causes(task)
+    if namespace:
+        failed_calls = failed_calls[-1:]  # The caller may have no access to the calls of a workflow there.
+    record = store.workflows.journals.records.get(task.id)
+    has_restarted = record is not None and record.restarts > 0  # Its journal no longer shows the earlier calls.
+    return Ended(
+        task.id,
+        task.result,
+        error,
+        peer=task.peer[:TEXT_MAX],
+        namespace=namespace[:TEXT_MAX],
+        failed_calls=failed_calls,
+        has_completed_calls=task.state is not SUCCEEDED and (has_restarted or bool(retry_point_of(task).completed)),
+    )
+
+
+def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
+    """Give the outcome of a task to its parent, if that is a workflow that waits for it.
+
+    The outcome is withheld while the task's handler or one of its abandoned descendants may still run, so that no
+    compensation overtakes them.
+    """
+    call: tuple[TaskId, Ended] | None = (parent, outcome)
+    while call is not None:
+        parent, child = call[0], call[1].call
+        record, abandoned = store.workflows.journals.records.get(parent), store.workflows.abandoned.records.get(parent)
+        is_awaited = record is not None and child in record.children
+        is_earlier = record is not None and child in record.earlier_children
+        if not (is_awaited or is_earlier) and (abandoned is None or child not in abandoned.children):
+            return
+        if withhold_outcome(store, child, call):
+            return
+        if record is not None and is_awaited:
+            store.workflows.journals.touch(parent)
+            record.children.remove(child)
+            journals.deliver(store, record, call[1])
+        elif record is not None and is_earlier:
+            store.workflows.journals.touch(parent)
+            record.earlier_children.remove(child)
+        call = None if abandoned is None else _forget_abandoned(store, abandoned, child)
+
+
+def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> bool:
+    """Store an outcome with whatever a task has left running. Return False if nothing is left."""
+    for table in (store.stopping, store.workflows.abandoned):
+        if task in table.records:
+            table.touch(task)
+            table.records[task].call = call
+            return True
+    return False
+
+
+def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId) -> tuple[TaskId, Ended] | None:
+    """Note that a child has stopped. If it was the last one, return the withheld outcome of its workflow."""
+    store.workflows.abandoned.touch(abandoned.parent)
+    store.throttle_index.suspect(abandoned.parent)
+    abandoned.children = [each for each in abandoned.children if each != child]
+    return None if abandoned.children else store.workflows.abandoned.drop(abandoned.parent).call
+
+
+def note_caller(store: Store, task: Task, parent: TaskId) -> None:
+    """Record in an ending task whether a workflow waits for it, or has ended and will ask for it when it is retried."""
+    record, abandoned = journals.find_open(store, parent), store.workflows.abandoned.records.get(parent)
+    is_awaited = record is not None and task.id in record.children
+    is_abandoned = abandoned is not None and task.id in abandoned.children
+    if task.state is FAILED and (is_awaited or is_abandoned):
+        runtime_of(task).failed_while_awaited = not runtime_of(task).is_ignored
+    elif task.state is SUCCEEDED and is_abandoned:
+        runtime_of(task).is_needed_for_retry = True
+
+
+def leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succeeded: bool) -> None:
+    """Cancel the children of a workflow that ends. It keeps its throttle until the cancelled ones have stopped."""
+    if has_succeeded:
+        to_cancel, spared = [], record.all_children
+    elif task.state is State.CANCELLED or record.cancellation is not None:
+        to_cancel, spared = record.all_children, []
+    else:
+        to_cancel, spared = record.children, record.earlier_children  # A retry could not repeat the earlier ones.
+    has_throttle = held_key_of(task) is not None
+    stopping = [child for child in spared if has_throttle and _is_stopping(store.tasks.records.get(child))]
+    if to_cancel or stopping:
+        _abandon(store, task, to_cancel + stopping, to_cancel=to_cancel)
+
+
+def _is_stopping(child: Task | None) -> bool:
+    return child is None or (child.runtime is not None and child.runtime.is_cancelling)
+
+
+def _abandon(store: Store, task: Task, children: list[TaskId], *, to_cancel: list[TaskId]) -> None:
+    earlier = store.workflows.abandoned.records.get(task.id) or AbandonedChildren(task.id)
+    children, to_cancel = children + earlier.children, to_cancel + earlier.to_cancel
+    store.workflows.abandoned.put(
+        AbandonedChildren(task.id, children, to_cancel, None, task.schedule, held_key_of(task))
+    )

@@ -1,0 +1,34 @@
+"""The closing of a journal, when its workflow ends or starts its failure handler.
+
+Invariant: a closed journal has no children, backlog or pending updates. They have all been passed on or settled.
+"""
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.workflows import children, journals, rewind
+from quorate.scheduling.model.task import Task
+
+
+def close_journal(store: Store, task: Task, *, has_succeeded: bool) -> None:
+    """Close a task's open journal, if any. Unless the workflow succeeded, cancel its children."""
+    record = journals.find_open(store, task.id)
+    if record is None:
+        return
+    store.workflows.journals.touch(task.id)
+    journals.uncache(store, record)
+    runtime = runtime_of(task)
+    if record.raised_type is None and record.cancellation is not None:
+        runtime.note_obstacle("interrupted")
+    if not has_succeeded:
+        rewind.prepare_retry(store, record, runtime)
+    if record.children or record.earlier_children:
+        children.leave_children(store, task, record, has_succeeded=has_succeeded)
+    runtime.summary = replace(
+        runtime.summary, journal_length=record.length, progress=record.progress, unread_signals=record.unread_signals
+    )
+    with store.workflows.journals.edit(record):
+        record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
+        record.backlog, record.earlier_children = 0, []
+        record.is_closed = True

@@ -1,0 +1,75 @@
+"""What a manual retry does to a workflow: it continues from its journal, or starts again with a new one.
+
+Invariant: the record of an ended workflow says what a retry would do, so that no decision needs its archived journal.
+"""
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.history import archive
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store.indexes import runtime_of
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.workflows import journals, signals, unread_signals
+from quorate.scheduling.model.journal import Called, Raised, Retried, find_failure
+from quorate.scheduling.model.published import BEFORE_START
+from quorate.scheduling.model.retries import Obstacle, RetryFrom, RetryPoint, select_names
+from quorate.scheduling.model.runtime import NO_OUTLOOK, TaskRuntime
+from quorate.scheduling.model.task import Task
+
+
+def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) -> None:
+    """Note in a workflow that is ending what a retry would do, so that a preview does not read its journal."""
+    entries = journals.read(store, record, 0, record.size_bytes)
+    failure = find_failure(entries)
+    if failure is not None and isinstance(failure.event, Raised):
+        raised = failure.event
+    else:  # The function was ended from outside, so it has not reported which of its calls were undone.
+        calls = [entry.event for entry in entries if isinstance(entry.event, Called)]
+        raised = Raised(point=RetryPoint(completed=select_names([call.name for call in calls if call.can_take_effect])))
+    repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
+    children = journals.list_submitted_children(entries).items()
+    workflows = {call: name for call, name in children if call in repeated and store.is_workflow(name)}
+    runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
+
+
+def find_obstacle(store: Store, task: Task) -> Obstacle:
+    """Return why an ended workflow cannot continue from its journal, or "" if it can or has not started."""
+    if task.runtime is None or not task.runtime.has_journal:
+        return ""
+    is_retained = task.id in store.workflows.journals.records or archive.needs_restore(store, task)
+    return task.runtime.retry_outlook.obstacle or ("" if is_retained else "journal_lost")
+
+
+def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
+    """Let a task that is being retried continue from its journal, if it has one, or give it a new journal."""
+    runtime = task.runtime
+    if runtime is None:
+        return
+    starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
+    runtime.held_throttle = None
+    runtime.retry_outlook = NO_OUTLOOK
+    runtime.position = replace(runtime.position, start_rank=0)
+    record = store.workflows.journals.records.get(task.id)
+    if record is not None:
+        with store.workflows.journals.edit(record):
+            record.is_closed = record.timed_out = record.has_started = False
+            record.has_choice = choice is not None
+        if runtime.summary.dropped_signals:
+            signals.deliver_handover(store, unread_signals.withdraw_dropped(store, task, record))
+    if starts_again:
+        _start_again(store, task, record)
+    elif record is not None:
+        # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
+        if record.version or record.signals or record.cancellation is not None:
+            journals.append(store, record, Retried())
+        record.raised_type = record.cancellation = record.cancellation_error = None
+
+
+def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
+    runtime = runtime_of(task)
+    runtime.has_journal = False
+    runtime.variants = runtime.variants.with_version("")
+    runtime.was_retried = True
+    record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
+    if runtime.published:
+        record.published_moments = dict.fromkeys(runtime.published, BEFORE_START)

@@ -1,0 +1,119 @@
+"""The acceptance and delivery of signals and updates.
+
+A *signal with start* is part of a submission. It goes to the workflow that has the submission's unique key, or else
+starts one.
+
+Invariant: a signal is either rejected or appended to a journal, which wakes the workflow if it is suspended.
+"""
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.records.updates import UPDATE_BYTES
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
+from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.workflows import journals, unread_signals, updates
+from quorate.consensus.protocol.commands import Rejection, SendSignal
+from quorate.scheduling.model.journal import Signalled
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId
+
+
+def hand_over_unread(store: Store, task: Task, state: State) -> None:
+    """Settle the updates of a workflow that is about to end, and pass its unread signals with start to the next run."""
+    record = journals.find_open(store, task.id)
+    if record is None or not record.signals:
+        return
+    deliver_handover(store, unread_signals.hand_over(store, task, record, state))
+
+
+def deliver_handover(store: Store, handover: unread_signals.Handover | None) -> None:
+    if handover is not None:
+        for signal in handover.signals:
+            journals.deliver(store, handover.receiver, signal)
+
+
+def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
+    key = command.update_key
+    if key:
+        if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
+            return
+        store.check_lookup(command.lookup_index)
+    task = transitions.live_task(store, command.task)
+    record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
+    if task.is_in_failure_handler:
+        raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
+    if record is None and declared is not None and not declared.is_workflow:
+        raise Rejection("not_a_workflow", task=task.id, handler=task.handler)
+    if record is not None and is_full(store, record, is_awaited=command.name in record.awaited):
+        raise Rejection("journal_full", task=task.id)
+    store.check_live_bytes(len(command.value))
+    update = updates.create(store, task, key, command.name, command.value) if key else 0
+    _deliver_signal(store, task, Signalled(command.name, command.value, update, child=child))
+
+
+def check_start_signals(store: Store, signals: list[tuple[NewTask, TaskId]]) -> int:
+    """Check the requests of a batch that signal the given workflows, and return the bytes that they need."""
+    batches: dict[TaskId, list[NewTask]] = {}
+    for request, receiver in signals:
+        batches.setdefault(receiver, []).append(request)
+    for receiver, requests in batches.items():
+        if len(requests) > 1:
+            _check_batch_fits(store, requests, receiver)
+    return sum([_check_start_signal(store, request, receiver) for request, receiver in signals])
+
+
+def _check_batch_fits(store: Store, requests: list[NewTask], receiver: TaskId) -> None:
+    """Reject a batch whose last signal would find the journal full."""
+    earlier_sizes = [len(encode(request)) for request in requests[:-1]]
+    if len(earlier_sizes) >= store.bounds.journal_entries or sum(earlier_sizes) >= store.bounds.journal_bytes:
+        raise Rejection("quota_burst.signals", field="tasks", count=len(requests))
+    record = journals.find_open(store, receiver)
+    if record is not None and journals.used_fraction(store, record, with_signals=True, added=earlier_sizes) >= 1:
+        raise Rejection("too_many_signals", task=receiver)
+
+
+def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int:
+    """Check the signal of a submission, and return the bytes that it needs. The receiver may not exist yet."""
+    signal, options = request.signal, request.options
+    assert signal is not None
+    if options is None or not options.unique_key or options.debounce_ms or request.after:
+        raise Rejection("malformed.signal", field="signal")
+    known = updates.find_recent(store, receiver, request.key) if signal.is_update else None
+    if updates.is_repeated(known, signal.name, signal.value):
+        return 0
+    record, declared = journals.find_open(store, receiver), store.declaration_of(request.handler)
+    if record is None and declared is not None and not declared.is_workflow:
+        raise Rejection("not_a_workflow", task=receiver, handler=request.handler)
+    if record is not None and is_full(store, record, is_awaited=signal.name in record.awaited):
+        raise Rejection("too_many_signals", task=receiver)
+    return len(encode(request)) + UPDATE_BYTES * signal.is_update
+
+
+def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
+    signal, update = request.signal, 0
+    assert signal is not None
+    assert request.options is not None
+    if signal.is_update:
+        if updates.find_recent(store, task.id, request.key) is not None:
+            return
+        update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
+    # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
+    options = replace(request.options, expires_at_ms=0)
+    start = replace(request, key="", digest=b"", signal=None, waited_ms=0, deadline_ms=0, options=options)
+    declared = store.declaration_of(request.handler)
+    types_digest = b"" if declared is None else declared.types_digest  # A deploy may precede the next run.
+    _deliver_signal(store, task, Signalled(signal.name, signal.value, update, encode((start, types_digest))))
+
+
+def _deliver_signal(store: Store, task: Task, signal: Signalled) -> None:
+    record = journals.open_journal(store, task)
+    record.awaited = tuple([name for name in record.awaited if name != signal.name])
+    journals.deliver(store, record, signal)
+
+
+def is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
+    """Return whether a journal rejects a signal. Unread signals must not lock out the one that is awaited."""
+    return journals.used_fraction(store, record, with_signals=True) >= (
+        2 if is_awaited and record.unread_signals else 1
+    )

@@ -1,0 +1,1 @@
+"""Tests of the bookkeeping that accompanies state transitions."""
