@@ -76,14 +76,20 @@ def find_recent(store: Store, name: str) -> ArchivedRecord | None:
 
 
 def expire_recent(store: Store, timer: tuple[int, int]) -> None:
-    recent = store.history.recent_records.records[timer[1]]
-    if recent.row.name in store.staging.index.keys:  # A staged task has this key, and cannot search the history.
-        store.history.recent_records.put(msgspec.structs.replace(recent, until_elapsed=removal_time(store)))
+    """Remove a record from the replicated state. From now on, only a search of the history finds it."""
+    _, end_seq = timer
+    recent_records = store.history.recent_records
+    recent = recent_records.records[end_seq]
+    if recent.row.name in store.staging.index.keys:
+        # A staged task has this idempotency key. Housekeeping will create that task, and cannot search the history.
+        recent_records.put(msgspec.structs.replace(recent, until_elapsed=removal_time(store)))
         return
-    store.now.lookup_floor = max(store.now.lookup_floor, store.history.recent_records.drop(timer[1]).index)
+    recent_records.drop(end_seq)
+    store.now.lookup_floor = max(store.now.lookup_floor, recent.index)
 
 
 def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name: str, data: bytes) -> ArchivedRecord:
+    """Create an archived record, and keep it among the recent ones. The caller must count its size."""
     store.now.end_seq += 1
     row = ArchivedRecord(store.now.end_seq, retention.current_age(store), namespace, is_failure, task, name, data)
     store.history.recent_records.put(RecentRecord(row, store.now.index, removal_time(store)))
@@ -96,25 +102,38 @@ def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name:
 
 def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> list[BlobId]:
     """Add the archive of a task that is ending to the history, if it needs one. Return the blobs that it refers to."""
-    workflow, checkpoints = store.workflows.journals.records.get(task.id), store.checkpoints.records.get(task.id)
+    workflow = store.workflows.journals.records.get(task.id)
+    checkpoints = store.checkpoints.records.get(task.id)
     if workflow is None and checkpoints is None and not dependencies:
         return []
     chunks = [] if workflow is None else store.workflows.list_chunks(workflow)
-    data = encode(TaskArchive(workflow, chunks, checkpoints, dependencies))
+    archive = TaskArchive(workflow, chunks, checkpoints, dependencies)
+    data = encode(archive)
+    task.archive = _add_parts(store, task, data)
+    # The journal and the checkpoints are still in their tables, so they serve as a copy until that expires.
+    copy = ArchiveCopy(task.id, task.archive.first_seq, removal_time(store), len(data), dependencies=dependencies)
+    store.history.archive_copies.put(copy)
+    # A journal can be large, so it is searched only in a cluster that has blobs.
+    return _find_blobs_in(archive) if store.blobs.records else []
+
+
+def _add_parts(store: Store, task: Task, data: bytes) -> Footprint:
+    """Split an encoded archive into rows of the history, and return their footprint."""
     parts = [
         _add_row(store, task.namespace, task.is_failure, task.id, "", data[offset : offset + PART_BYTES])
         for offset in range(0, len(data), PART_BYTES)
     ]
     size_bytes = sum([retention.footprint_of(part).size_bytes for part in parts])
-    task.archive = Footprint(parts[0].end_seq, parts[-1].end_seq, task.namespace, task.is_failure, size_bytes)
-    retention.count_rows(store, task.archive)
-    copy = ArchiveCopy(task.id, task.archive.first_seq, removal_time(store), len(data), dependencies=dependencies)
-    store.history.archive_copies.put(copy)
-    if not store.blobs.records:
-        return []  # A journal can be large, so it is searched only in a cluster that has blobs.
-    values = [chunk.data for chunk in chunks] + [each.result or b"" for each in dependencies]
-    if checkpoints is not None:
-        values += [saved.state for saved in checkpoints.saved]
+    footprint = Footprint(parts[0].end_seq, parts[-1].end_seq, task.namespace, task.is_failure, size_bytes)
+    retention.count_rows(store, footprint)
+    return footprint
+
+
+def _find_blobs_in(archive: TaskArchive) -> list[BlobId]:
+    values = [chunk.data for chunk in archive.chunks]
+    values += [dependency.result or b"" for dependency in archive.dependencies]
+    if archive.checkpoints is not None:
+        values += [saved.state for saved in archive.checkpoints.saved]
     return find_blobs(b"".join(values))
 
 
@@ -149,27 +168,31 @@ def count_received(store: Store, task: Task) -> int:
 
 def restore(store: Store, command: RestoreArchive) -> None:
     """Add a part to the copy of an archive. Ignore a part that is not the next one, because peers may compete."""
-    task, footprint = command.task, command.archive
+    task = command.task
+    footprint = command.archive
     if task in store.tasks.records or not retention.is_retained(store, footprint):
-        return
+        return  # The task was retried or purged, or has expired, since the proposer read the archive.
     started = _find_started_copy(store, task, footprint)
-    received, size_bytes = (0, 0) if started is None else (started.received_parts, started.size_bytes)
+    received = 0 if started is None else started.received_parts
     is_complete = started is not None and not received
     if is_complete or command.number != received:
         return
     store.check_live_bytes(len(command.data))
-    copy = ArchiveCopy(task, footprint.first_seq, store.now.elapsed + RESTORED_MS, size_bytes + len(command.data))
-    if received + 1 < len(footprint.end_seqs):
-        if started is None:
-            drop_copy(store, task)
-        copy.received_parts = received + 1
-        store.history.restored_parts.put(RestoredPart(task, received, command.data))
-        store.history.archive_copies.put(copy)
+    size_bytes = len(command.data) + (0 if started is None else started.size_bytes)
+    copy = ArchiveCopy(task, footprint.first_seq, store.now.elapsed + RESTORED_MS, size_bytes)
+
+    is_last_part = received + 1 >= len(footprint.end_seqs)
+    if is_last_part:
+        earlier_parts = [store.history.restored_parts.records[task, number].data for number in range(received)]
+        archive = _decode_valid(task, [*earlier_parts, command.data])
+        drop_copy(store, task)
+        _install(store, copy, archive)
         return
-    earlier_parts = [store.history.restored_parts.records[task, number].data for number in range(received)]
-    archive = _decode_valid(task, [*earlier_parts, command.data])
-    drop_copy(store, task)
-    _install(store, copy, archive)
+    if started is None:
+        drop_copy(store, task)  # The task may still have the copy of an earlier failure's archive.
+    copy.received_parts = received + 1
+    store.history.restored_parts.put(RestoredPart(task, received, command.data))
+    store.history.archive_copies.put(copy)
 
 
 def _decode_valid(task: TaskId, parts: Sequence[bytes]) -> TaskArchive:
@@ -199,6 +222,7 @@ def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -
 
 
 def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:
+    """Put the journal and the checkpoints of a restored archive back into their usual tables."""
     copy.dependencies = archive.dependencies
     store.history.archive_copies.put(copy)
     if archive.workflow is not None:
@@ -218,6 +242,7 @@ def keep_copy(store: Store, task: TaskId) -> None:
 
 def revive(store: Store, task: Task) -> None:
     """Delete the archive of a task that runs again. Its journal and checkpoints stay, if they were restored."""
+    # A complete copy becomes the state of the unfinished task. A partial one is of no use.
     if find_copy(store, task) is None:
         drop_copy(store, task.id)
     else:
@@ -242,4 +267,5 @@ def drop_copy(store: Store, task: TaskId) -> None:
 
 
 def expire_copy(store: Store, timer: tuple[int, TaskId]) -> None:
-    drop_copy(store, timer[1])
+    _, task = timer
+    drop_copy(store, task)

@@ -15,13 +15,18 @@ from quorate.scheduling.model.task import TaskId
 
 
 def purge(store: Store, command: PurgeTasks) -> Done:
+    """Delete ended tasks. For each one that was tried, the result has the reason why it stays, or ""."""
     store.check_lookup(command.lookup_index)
     reasons = []
+    purged = set()
     for target in command.tasks:
-        reasons.append(_purge_one(store, target))
-        if command.stops_at_obstacle and reasons[-1] not in ("", "not_found"):
+        reason = _purge_one(store, target)
+        reasons.append(reason)
+        if not reason:
+            purged.add(target.id)
+        elif command.stops_at_obstacle and reason != "not_found":
             break
-    _clear_conflicts(store, {target.id for target, reason in zip(command.tasks, reasons, strict=False) if not reason})
+    _clear_conflicts(store, purged)
     return Done(reasons)
 
 
@@ -43,6 +48,7 @@ def is_needed(store: Store, task: TaskId) -> bool:
 
 
 def _purge_one(store: Store, target: PurgedTask) -> str:
+    """Delete a task and its archive. Return why that is not possible, or "" if the task is now purged."""
     task, row = target.id, target.rows[0]
     if task in store.tasks.records:
         return "not_ended"
@@ -50,6 +56,7 @@ def _purge_one(store: Store, target: PurgedTask) -> str:
     if tombstone is not None:
         if is_needed(store, task):
             return "needed"
+        # The task has a newer row than the one that the operator saw, for example after a retry.
         if tombstone.end_seq != row.last_seq:
             return "changed"
         drop(store, tombstone)
@@ -64,6 +71,7 @@ def _purge_one(store: Store, target: PurgedTask) -> str:
 
 
 def purge_records(store: Store, command: PurgeRecords) -> None:
+    """Delete the archived records of purged tasks, such as replies to updates, unless a task is in use again."""
     for task, footprint in command.records:
         if task not in store.tasks.records and not is_needed(store, task):
             delete_rows(store, footprint)

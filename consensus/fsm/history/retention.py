@@ -66,6 +66,7 @@ def estimate_task_bytes(task: Task, payload: int) -> int:
     names = len(task.namespace) + len(task.queue) + len(task.handler) + len(task.key)
     lineage = 0 if task.lineage is None else LINEAGE_BYTES
     texts = len(task.principal) + len(task.trace) + len(task.types_digest)
+    # The names are counted twice, because they are both in columns of their own and in the encoded task.
     row = _round_to_pages(ROW_BYTES + 2 * names + texts + payload + lineage)
     if task.labels:
         # Each label is also stored in a table and in the index of that table.
@@ -74,16 +75,22 @@ def estimate_task_bytes(task: Task, payload: int) -> int:
 
 
 def _round_to_pages(size: int) -> int:
-    return PAGE_BYTES // (PAGE_BYTES // size) if size <= PAGE_BYTES else -(-size // PAGE_BYTES) * PAGE_BYTES
+    """Return the disk space of a row: its share of a page that is filled with equal rows, or else whole pages."""
+    if size <= PAGE_BYTES:
+        rows_per_page = PAGE_BYTES // size
+        return PAGE_BYTES // rows_per_page
+    pages = (size + PAGE_BYTES - 1) // PAGE_BYTES
+    return pages * PAGE_BYTES
 
 
 def footprint_of(row: HistoryRow) -> Footprint:
-    """Return the footprint of one row."""
+    """Return the position, pool and size of one row, which is all that the accounting needs to know."""
+    seq = row.end_seq
     if isinstance(row, Task):
         dropped = row.runtime.summary.dropped_signals if row.runtime is not None and row.state is FAILED else 0
-        return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, row.history_bytes, 1, 0, dropped)
+        return Footprint(seq, seq, row.namespace, row.is_failure, row.history_bytes, tasks=1, dropped_signals=dropped)
     size = _round_to_pages(RECORD_BYTES + 3 * (len(row.namespace) + len(row.name)) + len(row.data))
-    return Footprint(row.end_seq, row.end_seq, row.namespace, row.is_failure, size, named_records=int(bool(row.name)))
+    return Footprint(seq, seq, row.namespace, row.is_failure, size, named_records=1 if row.name else 0)
 
 
 def footprints_of(task: Task) -> tuple[Footprint, ...]:
@@ -92,6 +99,7 @@ def footprints_of(task: Task) -> tuple[Footprint, ...]:
 
 
 def purge_target(task: Task) -> PurgedTask:
+    """Describe an ended task for a `PurgeTasks` command."""
     return PurgedTask(task.id, footprints_of(task))
 
 
@@ -100,8 +108,10 @@ def purge_target(task: Task) -> PurgedTask:
 
 def is_failure_row(task: Task) -> bool:
     """Return whether a task that is ending gets the retention of failures, because a retry may need it."""
-    if task.state is FAILED or task.runtime is None:
-        return task.state is FAILED
+    if task.state is FAILED:
+        return True
+    if task.runtime is None:
+        return False
     # The retry of a workflow continues its cancelled child workflows from their journals.
     is_cancelled_child = task.state is not SUCCEEDED and task.runtime.has_journal and task.lineage is not None
     return is_cancelled_child or task.runtime.is_needed_for_retry
@@ -118,7 +128,8 @@ def current_age(store: Store) -> int:
 
 
 def find_floor(store: Store, age: int) -> RetentionFloor:
-    """Return the floor at an age of the cluster from which the revoked downtime has been subtracted."""
+    """Return the limits at or below which rows have expired, at an age of the cluster without revoked downtime."""
+    # A retention period that was extended does not bring back the rows that had expired before.
     history_age = max(age - store.bounds.history_ms, store.now.history_kept_from - 1)
     failure_age = max(age - retention_ms(store, True), store.now.failures_kept_from - 1)
     return RetentionFloor(history_age, failure_age, store.history.index.floors)
@@ -133,15 +144,19 @@ def record_floor(store: Store) -> None:
 
 def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
     """Return the cluster monotonic time from which no clock correction can bring an expired row back."""
+    # The row had already expired when the limits last changed.
     if ended_age < (store.now.failures_kept_from if is_failure else store.now.history_kept_from):
         return 0
     clocks = store.now.adjustments
+    # This converts the age of a row to monotonic time, as if all unconfirmed downtime were revoked later.
     offset_ms = clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
     return max(0, ended_age + retention_ms(store, is_failure) + offset_ms)
 
 
 def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
-    return deletion_time(store, timer[0], is_failure)
+    """Return the cluster monotonic time at which the oldest block of a share expires."""
+    oldest_age, _ = timer
+    return deletion_time(store, oldest_age, is_failure)
 
 
 def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int | None:
@@ -157,7 +172,8 @@ def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> 
 
 def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
     """Stop counting the oldest block of a share, whose retention period has ended. Delete a share that has none."""
-    share = store.history.shares.records[is_failure, timer[1]]
+    _, namespace = timer
+    share = store.history.shares.records[is_failure, namespace]
     if share.blocks:
         with store.history.shares.edit(share):
             _pop_block(share)
@@ -180,6 +196,7 @@ def count_rows(store: Store, footprint: Footprint, *, starts_block: bool = True)
 
 
 def _is_closed(store: Store, share: HistoryShare, age: int) -> bool:
+    """Return whether the newest block of a share is too old or too large to take further rows."""
     block, bounds = share.blocks[-1], store.bounds
     if age > block.until_age:
         return True
@@ -189,6 +206,7 @@ def _is_closed(store: Store, share: HistoryShare, age: int) -> bool:
 
 
 def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
+    """Begin a new block with the given rows, and return its share, which is created if necessary."""
     is_failure, namespace = footprint.is_failure, footprint.namespace
     share = store.history.shares.records.get((is_failure, namespace))
     if share is None:
@@ -230,17 +248,20 @@ def enforce_limits(store: Store) -> None:
 
 
 def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> None:
+    """Expire the oldest block of a share to make room, and release the blobs of its rows."""
     with store.history.shares.edit(share):
         block = _pop_block(share)
         share.floor, share.floor_age = block.last_seq, block.until_age
-    with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace
+    with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace  # The sorted `end_seq` of the rows.
     while share.namespace in with_blobs and with_blobs[share.namespace][0] <= share.floor:
         store.history.blob_rows.drop(with_blobs[share.namespace][0])
+    # Nothing is lost early if the block's retention period has ended anyway.
     if block.until_age > current_age(store) - retention_ms(store, share.is_failure):
         report_early_expiry(store, share, block.tasks + block.named_records, limit)
 
 
 def _pop_block(share: HistoryShare) -> HistoryBlock:
+    """Remove and return the oldest block of a share. The caller must be editing the share."""
     block = share.blocks.pop(0)
     share.size_bytes -= block.size_bytes
     share.tasks -= block.tasks
@@ -248,6 +269,7 @@ def _pop_block(share: HistoryShare) -> HistoryBlock:
 
 
 def report_early_expiry(store: Store, share: HistoryShare, count: int, limit: CapacityLimit) -> None:
+    """Count rows that `limit` has removed before the end of their retention period, for health and metrics."""
     if not count:
         return
     store.history.shares.touch(share.id)
@@ -275,11 +297,13 @@ Span = tuple[int, int]
 def find_block(store: Store, footprint: Footprint) -> HistoryBlock | None:
     """Return the block that counts some rows, or None if they have expired."""
     share = store.history.shares.records.get((footprint.is_failure, footprint.namespace))
-    blocks = () if share is None else share.blocks
-    position = bisect_left(blocks, footprint.last_seq, key=_last_seq_of)
-    if position == len(blocks) or not blocks[position].first_seq <= footprint.first_seq <= footprint.last_seq:
+    if share is None:
         return None
-    return blocks[position]
+    position = bisect_left(share.blocks, footprint.last_seq, key=_last_seq_of)
+    if position == len(share.blocks):
+        return None
+    block = share.blocks[position]
+    return block if block.first_seq <= footprint.first_seq <= footprint.last_seq else None
 
 
 def is_retained(store: Store, footprint: Footprint) -> bool:
@@ -303,15 +327,18 @@ def delete_rows(store: Store, footprint: Footprint) -> None:
 
 
 def _mark_purged(store: Store, share: HistoryShare, end_seq: int) -> None:
+    """Set the bit of a row in the bitmap, so that every peer deletes the row from its history."""
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
     block = store.history.purged.records.get(number)
     if block is None:
         _trim_bitmap(store)
-    bits = bytearray(PURGED_BLOCK_SIZE // 8 if block is None else block.bits)
-    bits[bit >> 3] |= 1 << (bit & 7)
-    last_seqs = {} if block is None else {(pool, namespace): seq for pool, namespace, seq in block.last_seqs}
+        block = PurgedBlock(number, bytes(PURGED_BLOCK_SIZE // 8))
+    bits = bytearray(block.bits)
+    bits[bit // 8] |= 1 << (bit % 8)
+    last_seqs = {(is_failure, namespace): seq for is_failure, namespace, seq in block.last_seqs}
     last_seqs[share.id] = max(end_seq, last_seqs.get(share.id, 0))
-    store.history.purged.put(PurgedBlock(number, bytes(bits), tuple([(*key, seq) for key, seq in last_seqs.items()])))
+    by_share = tuple([(*share_id, seq) for share_id, seq in last_seqs.items()])
+    store.history.purged.put(PurgedBlock(number, bytes(bits), by_share))
     store.output.purged.append(end_seq)
 
 
@@ -322,6 +349,7 @@ def _trim_bitmap(store: Store) -> None:
 
 
 def _marks_unexpired_row(store: Store, block: PurgedBlock) -> bool:
+    """Return whether a block of the bitmap marks a row that its share would otherwise still retain."""
     for is_failure, namespace, last_seq in block.last_seqs:
         share = store.history.shares.records.get((is_failure, namespace))
         if share is not None and share.blocks and share.blocks[0].first_seq <= last_seq:
@@ -330,9 +358,10 @@ def _marks_unexpired_row(store: Store, block: PurgedBlock) -> bool:
 
 
 def is_purged(store: Store, end_seq: int) -> bool:
+    """Return whether a purge or a retry has deleted a row before its expiry."""
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
     block = store.history.purged.records.get(number)
-    return block is not None and bool(block.bits[bit >> 3] >> (bit & 7) & 1)
+    return block is not None and bool(block.bits[bit // 8] & (1 << (bit % 8)))
 
 
 def purged_spans(store: Store) -> list[Span]:
@@ -343,7 +372,7 @@ def purged_spans(store: Store) -> list[Span]:
 
 
 def _list_marked(block: PurgedBlock) -> Iterator[int]:
-    """Visit only the bits that are set, because a block often has very few."""
+    """Yield the `end_seq` of the marked rows. This visits only the bits that are set, which are often few."""
     bits = int.from_bytes(block.bits, "little")
     while bits:
         lowest = bits & -bits
@@ -355,5 +384,8 @@ def spans_of(ends: Iterable[int]) -> list[Span]:
     """Merge ascending numbers into inclusive ranges."""
     spans: list[Span] = []
     for end in ends:
-        spans.append((spans.pop()[0] if spans and spans[-1][1] == end - 1 else end, end))
+        first = end
+        if spans and spans[-1][1] == end - 1:
+            first, _ = spans.pop()
+        spans.append((first, end))
     return spans

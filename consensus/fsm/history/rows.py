@@ -15,6 +15,7 @@ def replace_row(store: Store, task: Task) -> None:
     """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
     tombstone, old = store.history.tombstones.records.get(task.id), store.history.blob_rows.records.get(task.end_seq)
     retention.delete_rows(store, retention.footprint_of(task))
+    # The new row keeps all blobs of the old one, including those of the task's archive.
     blobs = [] if old is None else old.blobs
     if tombstone is None:
         add_row(store, task, blobs, COMPLETE)
@@ -26,38 +27,43 @@ def add_row(
     store: Store, task: Task, archived_blobs: list[BlobId], notify_state: NotifyState, notified_seq: int = 0
 ) -> None:
     """Give an ended task a new row in the history, and the tombstone that stays in the replicated state for a while."""
-    now = store.now
-    now.end_seq += 1
+    # The first row of a task directly follows its archive, and the two must expire together.
     follows_archive = task.archive is not None and not task.end_seq
-    task.end_seq, task.ended_age = now.end_seq, retention.current_age(store)
+    store.now.end_seq += 1
+    task.end_seq = store.now.end_seq
+    task.ended_age = retention.current_age(store)
     payload_bytes = retention.payload_bytes(task)
     task.history_bytes = retention.estimate_task_bytes(task, payload_bytes)
-    result, task.result = task.result, None
+
+    # The tombstone has a field for the result, so the encoded task omits it.
+    result = task.result
+    task.result = None
     packed = encode(task)
     task.result = result
-    handled = task.runtime.failure_handler.result if task.runtime is not None else None
+    failure_result = None if task.runtime is None else task.runtime.failure_handler.result
     args_bytes = len(task.args) if task.options is None else total_args_bytes(task)
     tombstone = Tombstone(
-        task.id,
-        task.seq,
-        task.namespace,
-        task.key,
-        task.digest,
-        task.state,
-        result,
-        now.index,
-        task.end_seq,
-        archive.removal_time(store),
-        args_bytes + len(result or b"") + len(handled or b""),
-        packed,
-        notify_state,
-        notified_seq,
-        payload_bytes,
+        id=task.id,
+        seq=task.seq,
+        namespace=task.namespace,
+        key=task.key,
+        digest=task.digest,
+        state=task.state,
+        result=result,
+        index=store.now.index,
+        end_seq=task.end_seq,
+        until_elapsed=archive.removal_time(store),
+        size=args_bytes + len(result or b"") + len(failure_result or b""),
+        packed=packed,
+        notify_state=notify_state,
+        notified_seq=notified_seq,
+        payload_bytes=payload_bytes,
     )
     store.history.tombstones.put(tombstone)
     store.output.ended.append(task)
+
     retention.count_rows(store, retention.footprint_of(task), starts_block=not follows_archive)
     if store.blobs.records:
-        blobs = find_blobs(b"".join([all_arguments(task), result or b"", handled or b""]))
+        blobs = find_blobs(b"".join([all_arguments(task), result or b"", failure_result or b""]))
         retention.retain_blobs(store, task.id, retention.footprints_of(task), [*blobs, *archived_blobs])
     retention.enforce_limits(store)

@@ -23,6 +23,7 @@ IDLE_DELAY_MS = 300_000
 
 
 def _lifetime_reduction_ms(store: Store) -> int:
+    """Return how much earlier than usual the recent rows expire, because they exceed their size limit."""
     return TOMBSTONE_MS - MIN_TOMBSTONE_MS if store.history.recent_bytes > store.bounds.tombstone_bytes else 0
 
 
@@ -73,13 +74,17 @@ def drop_if_unused(store: Store, task: TaskId) -> None:
 
 
 def is_unused(store: Store, tombstone: Tombstone) -> bool:
-    is_needed = tombstone.notify_state is NotifyState.PENDING or tombstone.id in store.graph.dependents
+    """Return whether a tombstone has expired, and no dependent or staged task needs it."""
+    if tombstone.notify_state is NotifyState.PENDING or tombstone.id in store.graph.dependents:
+        return False
+    # Housekeeping creates staged tasks, and cannot search the history for their dependencies and keys.
     staging = store.staging.index
-    if is_needed or tombstone.id in staging.needed or staging.has_key(tombstone.namespace, tombstone.key):
+    if tombstone.id in staging.needed or staging.has_key(tombstone.namespace, tombstone.key):
         return False
     return tombstone.until_elapsed <= store.now.elapsed
 
 
 def drop(store: Store, tombstone: Tombstone) -> None:
+    """Delete a tombstone, and reject from now on the commands whose history lookup preceded the task's end."""
     store.history.tombstones.drop(tombstone.id)
     store.now.lookup_floor = max(store.now.lookup_floor, tombstone.index)

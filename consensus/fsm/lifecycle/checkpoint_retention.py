@@ -5,7 +5,7 @@ checkpoint committed with its result. A cancelled task keeps none.
 """
 
 from quorate.consensus.fsm.records.kv import TaskCheckpoints
-from quorate.consensus.fsm.store.store import SUCCEEDED, Store
+from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.messages import Detail, coded
 from quorate.scheduling.model.effects import SavedCheckpoint
 from quorate.scheduling.model.task import State, TaskId
@@ -17,9 +17,12 @@ def discard_unneeded(store: Store, task: TaskId, state: State) -> None:
     if record is None:
         return
     with store.checkpoints.edit(record):
-        record.resumable, record.is_closed = state is State.FAILED, True
-        if not record.resumable:
-            record.saved = [saved for saved in record.saved if state is SUCCEEDED and saved.number == record.final]
+        record.is_closed = True
+        record.resumable = state is State.FAILED  # Only a failed task can be retried.
+        if state is State.SUCCEEDED:
+            record.saved = [saved for saved in record.saved if saved.number == record.final]
+        elif state is State.CANCELLED:
+            record.saved = []
     if not record.saved:
         store.checkpoints.drop(task)
 
@@ -36,6 +39,7 @@ def resume_candidates(store: Store, task: TaskId) -> tuple[SavedCheckpoint, ...]
 
 
 def list_candidates(record: TaskCheckpoints | None) -> tuple[SavedCheckpoint, ...]:
+    """List the checkpoints that were not rejected, newest first. If an operator has chosen one, begin with it."""
     if record is None:
         return ()
     newest = record.chosen or record.last

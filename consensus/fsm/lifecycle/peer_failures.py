@@ -11,6 +11,7 @@ Invariants:
   `store.tasks.touch` to mark the task as changed.
 """
 
+import math
 from collections.abc import Sequence
 
 import msgspec
@@ -41,7 +42,9 @@ def assess(store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequ
     store.now.failures += 1
     requeued = [task for task in lost if task.state in (State.READY, State.SCHEDULED)]
     unserved = _unserved(store, requeued)
-    plan: FailoverPlan = "await" if unserved else "elsewhere" if requeued else "none"
+    plan: FailoverPlan = "none"
+    if requeued:
+        plan = "await" if unserved else "elsewhere"
     failure = PeerFailure(
         number=store.now.failures,
         peer=session.peer,
@@ -95,7 +98,8 @@ def _estimate_recovery_ms(store: Store, tasks: Sequence[Task]) -> int:
     if len(tasks) <= free_slots or not slots:
         return REASSIGN_MS
     mean_ms = sum(expected_ms(store, task.current_handler) for task in tasks) // len(tasks)
-    return REASSIGN_MS + mean_ms * -(-(len(tasks) - free_slots) // slots)
+    rounds = math.ceil((len(tasks) - free_slots) / slots)
+    return REASSIGN_MS + rounds * mean_ms
 
 
 def _emit(store: Store, kind: str, failure: PeerFailure) -> None:

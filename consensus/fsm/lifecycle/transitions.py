@@ -94,7 +94,8 @@ def enqueue(store: Store, task: Task, kind: str) -> None:
     if task.pending_dependencies:
         task.state = BLOCKED
     elif task.not_before_ms and (start := _pending_start(store, task)):
-        task.state, (task.due_ms, task.due_by_age) = SCHEDULED, start
+        task.state = SCHEDULED
+        task.due_ms, task.due_by_age = start
     else:
         _mark_ready(store, task)
     task.reason = ""
@@ -110,6 +111,7 @@ def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
 
 
 def _mark_ready(store: Store, task: Task) -> None:
+    """Set the fields of a task that becomes ready now. It takes its place behind the tasks that already wait."""
     task.state, task.due_ms, task.due_by_age = READY, 0, False
     task.ready_stamp, task.ready_elapsed = store.now.stamp, store.now.elapsed
     if task.runtime is not None:
@@ -138,6 +140,7 @@ def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
     _mark_ready(store, task)
     if by_timer and task.runtime is not None and task.runtime.has_journal:
         task.runtime.position = replace(task.runtime.position, is_woken_by_timer=True)
+    # A stalled task keeps its reason while it is tried again, so that operators still see it.
     task.reason = task.reason if task.reason in RETRIED_HOLDS else ""
     store.enter(task)
     record_event(store, task, "ready")
@@ -153,18 +156,25 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
         store.throttle_index.start(task, now.elapsed)
         store.timers.stop_expiry(task)
     now.fence += 1
+    # Some starts promote the task that has been overtaken for longest, so that low priorities do not starve.
     overtaken = find_overtaken(store, task) if is_promotion_turn(now.fence) else None
+
     store.leave(task)
-    task.state, task.reason, task.peer, task.incarnation = RUNNING, "", peer, incarnation
-    task.attempt, task.fence, task.started_stamp = task.started_attempts + 1, now.fence, now.stamp
+    task.state = RUNNING
+    task.reason = ""
+    task.peer = peer
+    task.incarnation = incarnation
+    task.attempt = task.started_attempts + 1
+    task.fence = now.fence
+    task.started_stamp = now.stamp
     if task.timeout_ms:
         task.due_ms = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms
     store.enter(task)
+
     if overtaken is not None:
-        with store.reorder(overtaken):
-            runtime = runtime_of(overtaken)
-            runtime.position = replace(runtime.position, is_promoted=True)
+        _promote(store, overtaken)
     adjust_running(store, peer, 1)
+    # Every start passes here, so each optional feature is skipped without a call while it is unused.
     if store.breaker_index.tripped:
         start_probe(store, task)
     if store.rollouts.records or task.runtime is not None:
@@ -172,6 +182,13 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     if store.peer_failures.recovering:
         record_recovery(store, task)
     record_event(store, task, "running", describe_resume_point(store, task.id) if store.checkpoints.records else "")
+
+
+def _promote(store: Store, task: Task) -> None:
+    """Move a ready task to the front of its queue."""
+    with store.reorder(task):
+        runtime = runtime_of(task)
+        runtime.position = replace(runtime.position, is_promoted=True)
 
 
 def adjust_running(store: Store, peer: str, change: int) -> None:
@@ -185,23 +202,24 @@ def adjust_running(store: Store, peer: str, change: int) -> None:
 def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
     """Let a task's running attempt, if any, keep what it holds until its peer reports that the handler has stopped.
 
-    Call this before a transition that does not result from the end of the handler.
+    Call this before a transition that does not result from the end of the handler. With `needs_stack`, the peer's
+    report adds the handler's stack to the task's error.
     """
     session = store.sessions.records.get(task.peer) if task.state is RUNNING else None
+    # Without the session in which the attempt has started, nobody would report the stop.
     if session is None or session.incarnation != task.incarnation or task.id in store.stopping.records:
         return
-    options = task.options
     attempt = StoppingAttempt(
-        task.id,
-        task.fence,
-        task.peer,
-        task.incarnation,
-        task.namespace,
-        None if task.throttle is None else task.throttle.key,
-        unique_key_of(task),
-        {} if options is None else options.requires,
+        task=task.id,
+        fence=task.fence,
+        peer=task.peer,
+        incarnation=task.incarnation,
+        namespace=task.namespace,
+        throttle=None if task.throttle is None else task.throttle.key,
+        unique_key=unique_key_of(task),
+        requires={} if task.options is None else task.options.requires,
         # While the failure handler runs, the task's error describes an earlier attempt.
-        needs_stack and not task.is_in_failure_handler,
+        needs_stack=needs_stack and not task.is_in_failure_handler,
         schedule=task.schedule,
     )
     store.stopping.put(attempt)
@@ -252,7 +270,7 @@ def quarantine(store: Store, task: Task, detail: Detail) -> None:
 def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: Detail) -> None:
     """Schedule another attempt after `delay_ms`. `kind` is `retrying`, `snoozed` or, if a peer was lost, `requeued`."""
     stop(store, task)
-    task.state, task.due_ms, task.due_by_age = SCHEDULED, store.age + delay_ms, True
+    mark_delayed(task, store.age + delay_ms)
     task.reason = "" if kind == "snoozed" else RETRYING
     _leave_peer(store, task, kind, detail)
 
@@ -298,3 +316,10 @@ def check_fence(store: Store, command: AttemptCommand) -> Task:
     if task is None or task.state is not RUNNING or task.fence != command.fence:
         raise Rejection("stale_fence", field="fence", fence=command.fence, task=command.task)
     return task
+
+
+def mark_delayed(task: Task, until_age: int) -> None:
+    """Make a task `scheduled` until an age of the cluster. The caller must have called `stop`, and must index it."""
+    task.state = SCHEDULED
+    task.due_ms = until_age
+    task.due_by_age = True

@@ -9,6 +9,7 @@ from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.lifecycle.transitions import check_fence, live_task, record_event
 from quorate.consensus.fsm.records.coordination import attempt_lease
+from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.resources.priority import pass_priority_to_children, propagate_urgency, update_boost
 from quorate.consensus.fsm.store.store import CANCELLED, Store
 from quorate.consensus.fsm.tasks import effects, endings, failures
@@ -37,23 +38,27 @@ from quorate.scheduling.model.task import Task, TaskError
 
 
 def finish(store: Store, command: Finish) -> Done | None:
-    """Commit the outcome of an attempt if its fencing token is still current."""
+    """Commit the outcome of an attempt and its staged effects, if its fencing token is still current."""
     task = check_fence(store, command)
     outcomes = [op for op in command.ops if isinstance(op, OutcomeOp)]
     if len(outcomes) != 1:
         raise Rejection("malformed.outcome_count", field="ops", count=len(outcomes))
-    outcome, failure = outcomes[0], None
-    if len(command.ops) > 1:
+    (outcome,) = outcomes
+    has_effects = len(command.ops) > 1
+    failure = None
+    if has_effects:
         if not isinstance(outcome, SetResult):
             raise Rejection("malformed.effects_without_result", field="ops")
         failure = effects.commit(store, task, [op for op in command.ops if not isinstance(op, OutcomeOp)])
-    if command.is_running and len(command.ops) == 1:
+    if command.is_running and not has_effects:  # The peer reports a timeout, and the handler has not stopped yet.
         transitions.keep_until_stopped(store, task, needs_stack=False)
     elif store.leases.requests:
         release_attempt_locks(store, attempt_lease(task))
     if failure is not None:
+        # Effects that exceed a limit would exceed it in every retry too.
         failures.fail_by_policy(store, task, failure, is_final=failure.code in EXCEEDED_LIMITS)
         return Done(["staged_refused", failure.code])
+
     if isinstance(outcome, SetResult):
         if outcome.final_write is not None:
             runs.record_final_write(store, task, outcome.final_write)
@@ -71,7 +76,7 @@ def finish(store: Store, command: Finish) -> Done | None:
 
 
 def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome) -> None:
-    record = journals.find_open(store, task.id)
+    """Apply an outcome that only a workflow can have: a suspension, a restart or the end of its cleanup."""
     if task.is_in_failure_handler:
         error = TaskError.detected("BadArguments", coded("task.workflow_as_failure_handler"))
         failures.fail_by_policy(store, task, error)
@@ -79,10 +84,17 @@ def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome)
         runs.suspend(store, task, outcome)
     elif isinstance(outcome, Restart):
         runs.restart(store, task, outcome)
-    elif record is not None and record.cancellation_error is not None:
-        failures.fail_task(store, task, record.cancellation_error, "", "deadline", has_stopped=True)
     else:
-        endings.cancel(store, task, (record and record.cancellation) or "", has_stopped=True)
+        _accept_cancellation(store, task)
+
+
+def _accept_cancellation(store: Store, task: Task) -> None:
+    """End a workflow that has cleaned up. It fails if its total timeout has requested the cancellation."""
+    record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
+    if record.cancellation_error is None:
+        endings.cancel(store, task, record.cancellation or "", has_stopped=True)
+    else:
+        failures.fail_task(store, task, record.cancellation_error, "", "deadline", has_stopped=True)
 
 
 def cancel(store: Store, command: Cancel) -> None:
@@ -93,6 +105,7 @@ def cancel(store: Store, command: Cancel) -> None:
     task = transitions.live_task(store, command.task)
     if command.if_unstarted and task.started_attempts:
         raise Rejection("already_started", task=task.id, state=task.state)
+    # A cancellation is not the workflow's fault, so its inherited signals may start a next run.
     decide_inherited(store, task, "discard" if command.force else "pass_on")
     if command.force:
         endings.cancel(store, task, command.reason)
@@ -115,9 +128,11 @@ def make_ready(store: Store, command: MakeReady) -> None:
 
 
 def _release(store: Store, task: Task, command: MakeReady) -> None:
+    """End the hold of one task, and queue it with the start time that the command gives, if any."""
     store.tasks.touch(task.id)
     store.leave(task)
     task.peer_failures = 0
+    # The task was held instead of failed, so it needs new retries and a new total timeout.
     if task.reason == transitions.NEEDS_INTERVENTION:
         task.failures = 0
         restart_total_timeout(store, task)
@@ -141,6 +156,7 @@ def set_priority(store: Store, command: SetPriority) -> None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)
     record_event(store, task, "prioritized", str(command.priority))
+    # The dependencies inherit a higher priority at once. A lower one is recomputed at the end of the log entry.
     propagate_urgency(store, [task], store.now.seq + 1)
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
     pass_priority_to_children(store, task)

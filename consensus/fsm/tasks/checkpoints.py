@@ -25,6 +25,7 @@ from quorate.scheduling.model.task import Task
 
 
 def save(store: Store, command: SaveCheckpoint) -> Done:
+    """Store the checkpoint of a running attempt, and return its number."""
     task = check_fence(store, command)
     validate(store, command.checkpoint)
     return Done([str(append(store, task, command.checkpoint))])
@@ -53,6 +54,7 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
         # This attempt resumed from the selected checkpoint, so later checkpoints belong to an abandoned run.
         record.saved = [saved for saved in record.saved if saved.number <= record.chosen]
         record.chosen = record.chosen_at = 0
+    # Make room by deleting the oldest checkpoints, but keep the one that an operator has chosen.
     surplus = max(0, len(record.saved) + 1 - store.bounds.checkpoints_per_task)
     evicted = [saved for saved in record.saved if saved.number != record.chosen][:surplus]
     new = SavedCheckpoint(record.last, task.attempt, task.fence, store.now.stamp, checkpoint.state, checkpoint.checksum)
@@ -79,6 +81,7 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
         raise Rejection("already_ended.checkpoint", task=command.task)
     store.checkpoints.touch(command.task)
     saved.rejected = ""
+    # The fencing token tells later attempts from one that is running now, which must not undo the choice.
     record.chosen, record.chosen_at = saved.number, store.now.fence
     archive.keep_copy(store, command.task)
     task = store.tasks.records.get(command.task)
@@ -88,6 +91,7 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
 
 
 def _find(store: Store, command: RejectCheckpoint | RestoreCheckpoint) -> tuple[TaskCheckpoints, SavedCheckpoint]:
+    """Return a task's checkpoints and the one that a command names, or reject the command."""
     record = store.checkpoints.records.get(command.task) or TaskCheckpoints(command.task)
     for saved in record.saved:
         if saved.number == command.number:

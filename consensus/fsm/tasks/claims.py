@@ -31,6 +31,7 @@ def claim(store: Store, command: Claim) -> Done:
     fences = []
     for task_id, attempts in command.tasks:
         task = tasks.get(task_id)
+        # Its last dependency may have ended earlier in this log entry.
         if task is not None and task.state is BLOCKED:
             notify_early(store, task)
         if task is None or task.state is not READY or task.started_attempts != attempts:
@@ -49,6 +50,7 @@ def claim(store: Store, command: Claim) -> Done:
             override_version(store, task, version)
         declared = None if handler is None else handler.declaration_on(session.peer)
         is_workflow = declared is not None and declared.is_workflow and not task.is_in_failure_handler
+        # A started workflow stays one, even on a peer that no longer declares it as one.
         if is_workflow or pinned_version(store, task):
             runs.begin_attempt(store, task)
         fences.append(str(task.fence))
@@ -61,12 +63,15 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
     A task lacks it if it was accepted before the declaration, or if it is to run its failure handler. A workflow
     that has already started becomes a holder at once, even beyond the limit.
     """
-    if declared is None or task.throttle == declared or not (task.throttle is None or task.is_in_failure_handler):
+    if declared is None or task.throttle == declared:
         return
+    if task.throttle is not None and not task.is_in_failure_handler:
+        return  # The throttle with which a task was accepted takes precedence.
     store.tasks.touch(task.id)
     store.leave(task)
     store.throttle_index.adjust(task, -1)
-    task.options, runtime_of(task).throttle = task.options or TaskOptions(), declared
+    task.options = task.options or TaskOptions()  # The indexes look for a throttle only in tasks with options.
+    runtime_of(task).throttle = declared
     store.throttle_index.adjust(task, 1)
     record = journals.find_open(store, task.id)
     if record is not None and record.has_started:
@@ -75,6 +80,7 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
 
 
 def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) -> bool:
+    """Return whether a task may not start on a peer. `version` replaces the one that a rollout selects, if given."""
     if not version:
         return bool(blocking_reason(store, task, session))
     return version not in allowed_versions(store, task, session) or bool(class_blocking_reason(store, task, session))

@@ -95,6 +95,7 @@ def enforce_total_timeout(store: Store, task: Task) -> None:
     total_ms = task.options.total_timeout_ms if task.options is not None else 0
     error = TaskError.detected("TotalTimeout", coded("task.total_timeout", timeout_ms=total_ms))
     is_held = decision_for(task, "deadline", "fail").action == "hold"
+    # A started workflow cleans up before it fails, unless a recovery strategy wants it held as it is.
     if is_held or not runs.request_cancellation(store, task, "total_timeout", error):
         fail_task(store, task, error, "", "deadline")
 

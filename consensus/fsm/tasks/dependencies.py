@@ -51,6 +51,7 @@ def notify_next(store: Store, ended: Tombstone) -> None:
 
 
 def _notify(store: Store, task: Task, ended: Tombstone) -> None:
+    """Tell one task that a dependency has ended, which may make it fail or let it proceed."""
     if not task.pending_dependencies:
         return  # The task no longer waits. The dependency has ended again after a manual retry.
     store.tasks.touch(task.id)
@@ -72,6 +73,7 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
     if ended.state is State.FAILED:
         message = coded("dependency.failed", task=ended.id)
+        # The causes let a bulk retry find this task. Those of another namespace must not be revealed.
         if ended.namespace == task.namespace and (dependency := ended.record) is not None:
             store.tasks.touch(task.id)
             runtime_of(task).skipped_for = list_skip_causes(dependency) or list_causes(dependency)
@@ -86,6 +88,7 @@ def retract_notifications(store: Store, ended: Tombstone) -> None:
     notified = len(waiting) if ended.notify_state is NotifyState.COMPLETE else bisect_right(waiting, ended.notified_seq)
     for seq in waiting[:notified]:
         task = store.by_seq[seq]
+        # A task that no longer waits has already acted on the outcome.
         if task.pending_dependencies:
             store.tasks.touch(task.id)
             task.pending_dependencies += 1

@@ -21,6 +21,7 @@ from quorate.scheduling.model.task import State, Task, TaskError, unique_key_of
 
 
 def succeed(store: Store, task: Task, result: bytes) -> None:
+    """End a running task with its result."""
     record_run_time(store, task)
     transitions.stop(store, task)
     task.result, task.error = result, None
@@ -35,6 +36,7 @@ def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
 
 
 def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) -> None:
+    """Cancel an unfinished task at once. Unless `has_stopped`, its running attempt becomes a stopping one."""
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
     transitions.stop(store, task)
@@ -43,27 +45,29 @@ def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) 
 
 
 def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
-    """Move a task to a terminal state, and queue its final record to be written to the task history."""
+    """Move a task to a terminal state, and queue its final record to be written to the task history.
+
+    Every task passes here, so each optional feature is skipped without a call while it is unused.
+    """
     if task.runtime is not None:
         close_plan(task, "ended")
-    task.state, task.ended_stamp = state, store.now.stamp
+    task.state = state
+    task.ended_stamp = store.now.stamp
     if task.lineage is not None:
         children.note_caller(store, task, task.lineage.parent)
     transitions.record_event(store, task, str(state), detail)
     if store.workflows.journals.records or store.workflows.abandoned.records:
-        signals.hand_over_unread(store, task, state)
-        closing.close_journal(store, task, has_succeeded=state is SUCCEEDED)
-        store.throttle_index.suspect(task.id)
-        if task.lineage is not None:
-            children.end_call(store, task.lineage.parent, children.outcome_of(store, task))
+        _update_workflows(store, task)
     if store.checkpoints.records:
         discard_unneeded(store, task.id, state)
     if store.peer_failures.recovering:
         record_recovery(store, task)
+
     store.tasks.drop(task.id)
     store.detach(task)
     if store.unique_keys.waiting and (unique_key := unique_key_of(task)) is not None:
         store.pass_on_unique_key(unique_key)
+
     dependencies = _keep_dependencies(store, task) if state is FAILED else []
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
@@ -73,8 +77,21 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
         drop_if_unused(store, dependency)
 
 
+def _update_workflows(store: Store, task: Task) -> None:
+    """Close the journal of an ending task if it is a workflow, and tell the workflow that has called it."""
+    signals.hand_over_unread(store, task, task.state)
+    closing.close_journal(store, task, has_succeeded=task.state is SUCCEEDED)
+    store.throttle_index.suspect(task.id)
+    if task.lineage is not None:
+        children.end_call(store, task.lineage.parent, children.outcome_of(store, task))
+
+
 def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
-    """Return the outcomes that let a failed task run, and retain the dependencies that have no such outcome yet."""
+    """Prepare the retry of a failed task, which needs the outcomes of its dependencies.
+
+    Return the usable outcomes for the task's archive. The dependencies that are still unfinished get the retention of
+    failures instead.
+    """
     if task.id in store.graph.dependents:
         runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.
     outcomes = []

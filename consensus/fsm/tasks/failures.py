@@ -49,19 +49,22 @@ def fail_attempt(
 ) -> None:
     """Record a failed attempt, and then retry, hold or fail the task.
 
-    `planned` is the decision of a recovery strategy. If it is None, the default policy decides.
+    `planned` is the decision of a recovery strategy. If it is None, the task is retried after `retry_ms`, provided
+    that this is given and that the task has retries left.
     """
     if planned is None:
         may_retry = task.is_in_failure_handler or (task.retry is not None and task.failures < task.retry.max)
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
-    if (workflow := journals.find_open(store, task.id)) is not None and workflow.version:
-        is_interrupted = error.type != workflow.raised_type
+    workflow = journals.find_open(store, task.id)
+    if workflow is not None and workflow.version:
+        is_interrupted = error.type != workflow.raised_type  # The error does not come from the workflow's function.
         if is_interrupted and runs.survive(store, task, workflow, error):
             return
         if workflow.raised_type is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
     if error.type == "UnknownHandler" and task.has_recorded_arguments and not task.is_in_failure_handler:
-        runs.stall(store, task, DIVERGED, error.message)  # A deploy has removed the handler since the claim.
+        # A workflow has made this call, and a deploy has removed its handler since the claim. A rollback can fix that.
+        runs.stall(store, task, DIVERGED, error.message)
         return
     runs.end_stall(store, task)
     if planned.counts:
@@ -85,6 +88,7 @@ def fail_by_policy(
 
 
 def _built_in_plan(task: Task, failure: FailureType, delay_ms: int | None) -> PlannedRecovery:
+    """Return the default decision: a retry after `delay_ms`, or the task's final action if that is None."""
     return PlannedRecovery(failure, _final_action(task) if delay_ms is None else "retry", BUILT_IN, delay_ms or 0)
 
 
@@ -104,6 +108,7 @@ def fail_task(
     store.tasks.touch(task.id)
     close_plan(task, "failed_again")
     planned = decision_for(task, failure, _final_action(task))
+    # A task that is simply skipped for its dependency records no plan, because nothing was decided.
     if failure == "deadline" or planned.action != "fail" or planned.strategy != BUILT_IN:
         add_plan(store, task, planned)
     if task.is_in_failure_handler:
@@ -167,10 +172,12 @@ def _has_failure_handler(task: Task) -> bool:
 
 
 def _final_action(task: Task) -> RecoveryAction:
+    """Return what happens to a task that is not retried."""
     return "failure_handler" if _has_failure_handler(task) and not task.is_in_failure_handler else "fail"
 
 
 def _apply_decision(store: Store, task: Task, error: TaskError, planned: PlannedRecovery) -> None:
+    """Store the error of an attempt, and retry the task or give it up, as planned."""
     if task.is_in_failure_handler:
         runtime_of(task).failure_handler = FailureHandlerRun(is_active=True, error=error)
     else:
@@ -200,9 +207,11 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
         runtime.failure_handler = FailureHandlerRun(is_active=True)
         runtime.limits = runtime.limits.without_total_timeout().without_expiry()
     task.failures = task.pending_dependencies = 0
+    # A workflow has failed at this point, so its signals and children must not wait for the failure handler.
     signals.hand_over_unread(store, task, State.FAILED)
     closing.close_journal(store, task, has_succeeded=False)
     declared = store.declaration_of(task.current_handler)
+    # The handler will undo the workflow's calls, so a retry cannot continue from their results.
     if runtime.has_journal and declared is not None and declared.compensates:
         runtime.note_obstacle("compensated")
     task.state, task.reason = State.READY, ""
@@ -210,4 +219,5 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
 
 
 def _end_failed(store: Store, task: Task) -> None:
+    """End a task whose failure handler is done. The task fails with its original error."""
     endings.fail(store, task, task.error or TaskError.detected("Failed", coded("task.failed")), "")

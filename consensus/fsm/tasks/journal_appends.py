@@ -42,25 +42,28 @@ NO_TASKS = StageTasks(())
 
 
 def append(store: Store, command: AppendJournal) -> Done:
+    """Apply one write of a running workflow."""
     task = check_fence(store, command)
     if task.is_in_failure_handler:
         raise Rejection("not_a_workflow", task=task.id, handler=task.current_handler)
     record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
     if command.number < record.next_number:
-        return Done()
+        return Done()  # The peer has sent an applied write again.
     if command.wanted_signal:
         if command.records or _has_side_effects(command):
             raise Rejection("malformed.wanted_signal", field="wanted_signal")
         appends.load_signals(store, task, command)
         return Done()
     calls = {event.call: event for event in command.records if isinstance(event, Called)}
+    # The runtime holds a workflow at the limit by itself. The room above it is for the calls of a cleanup.
     if calls and journals.used_fraction(store, record) >= 2:
         raise Rejection("journal_full", task=task.id)
     if _has_side_effects(command):
         _append_with_side_effects(store, task, record, command, calls)
     else:
         appends.check_stopped(store, task, calls)
-        _settle_calls(store, appends.append_records(store, task, command), command, {})
+        record = appends.append_records(store, task, command)
+        _settle_calls(store, record, command, {})
     return Done()
 
 
@@ -72,33 +75,40 @@ def _has_side_effects(command: AppendJournal) -> bool:
 def _append_with_side_effects(
     store: Store, task: Task, record: WorkflowRecord, command: AppendJournal, calls: dict[TaskId, Called]
 ) -> None:
+    """Apply a write that creates tasks, has staged effects, sends a signal or reports ignored children.
+
+    `calls` has the write's `Called` records by ID. A call with a `round` is one that a retried workflow makes again.
+    """
+    # A rejected command must change nothing, so everything is checked first.
     stage = command.tasks or NO_TASKS
-    children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
-    if children:
-        appends.check_children(store, record, children)
+    new_children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
+    if new_children:
+        appends.check_children(store, record, new_children)
     appends.check_stopped(store, task, calls)
     repeated_ids = [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     repeated = _find_repeated(store, record, command, repeated_ids)
     if repeated_ids:
         tasks = [remove_past_limits(store, new) if new.id in repeated_ids else new for new in stage.tasks]
         stage = replace(stage, tasks=tuple(tasks))
-    appends.check_forgotten(store, record, [new for new in children if calls[new.id].round and new.id not in repeated])
+        forgotten = [new for new in new_children if new.id in repeated_ids and new.id not in repeated]
+        appends.check_forgotten(store, record, forgotten)
     ignored = _find_ignored(store, command)
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
     if stage.tasks:
-        is_only_child = len(children) == len(stage.tasks) == 1 and not record.children
+        is_only_child = len(new_children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
         # Any choice lets a child workflow continue from its failure, or start again if it cannot continue.
         staged.tasks.choice = "failure" if record.has_choice else None
         staged.tasks.on_created = partial(appends.link_child, task, calls)
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
+
     if command.signal is not None:
         appends.send_signal(store, task, command.signal)  # This is both the last check and the first change.
     record = appends.append_records(store, task, command)
-    for child_task in ignored:
-        _mark_ignored(store, child_task)
-    record.children += [new.id for new in children]
+    for child in ignored:
+        _mark_ignored(store, child)
+    record.children += [new.id for new in new_children]
     staged.apply(task)
     _settle_calls(store, record, command, repeated)
 
@@ -125,6 +135,7 @@ def _find_repeated(
             raise Rejection("duplicate_id.task", field="id", task=call)
         if task.state is not State.SUCCEEDED:
             archive.check_restored(store, task)
+            # A child workflow whose own retry would be unsafe needs the operator's choice too.
             if not record.has_choice:
                 check_choice(store, task, RetryPoint(), None)
         found[call] = task
@@ -132,12 +143,14 @@ def _find_repeated(
 
 
 def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | None:
+    """Return an ended child, or None if neither the replicated state nor the proposer's history has it."""
     lookup_index = (command.tasks or NO_TASKS).lookup_index
     try:
         return submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
     except Rejection as rejection:
         if rejection.outcome.reason != "not_found":
             raise
+    # The absence of a task counts only if the proposer's search was recent enough.
     store.check_lookup(lookup_index)
     return None
 
@@ -157,6 +170,7 @@ def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
 
 
 def _mark_ignored(store: Store, child: Task) -> None:
+    """Record that no workflow will read a child's outcome, so that its failure is shown to operators."""
     is_unfinished = child.id in store.tasks.records
     if is_unfinished:
         store.tasks.touch(child.id)
@@ -169,6 +183,7 @@ def _mark_ignored(store: Store, child: Task) -> None:
 def _plan_tasks(
     store: Store, stage: StageTasks, repeated: dict[TaskId, Task], is_only_child: bool
 ) -> submit.SubmissionPlan:
+    """Validate the tasks of a write. A repeated call that has succeeded does not run again, but is a dependency."""
     succeeded = {call: old for call, old in repeated.items() if old.state is State.SUCCEEDED}
     found = [FinishedDependency(old.id, old.state, old.result, old.producer) for old in succeeded.values()]
     tasks = tuple([new for new in stage.tasks if new.id not in succeeded])

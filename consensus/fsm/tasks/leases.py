@@ -19,7 +19,6 @@ Invariants:
 - When peers fail together, as in a power loss, no task is blamed, and the blame for the first failure is withdrawn.
 """
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
@@ -46,10 +45,12 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import SessionEvent
 from quorate.scheduling.messages import coded
+from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId, attempt_owner_id
 
 
 def report_stop(store: Store, command: ReportStop) -> None:
+    """Apply a peer's report on a stopping attempt, which brings the handler's stack, its end, or both."""
     attempt = store.stopping.records.get(command.task)
     if attempt is None or attempt.fence != command.fence:
         raise Rejection("stale_fence", field="fence", fence=command.fence, task=command.task)
@@ -64,6 +65,7 @@ def report_stop(store: Store, command: ReportStop) -> None:
 
 
 def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
+    """Add the stack of a stopped handler to the error of its task, which may have ended in the meantime."""
     task = store.tasks.records.get(attempt.task)
     if task is not None:
         if task.error is not None and not task.error.traceback:
@@ -71,6 +73,7 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
             task.error = replace(task.error, traceback=stack)
         return
     tombstone = store.history.tombstones.records.get(attempt.task)
+    # After a retry, the task's error belongs to another attempt.
     if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
         return
     if task.state is State.CANCELLED:
@@ -82,6 +85,7 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
 
 
 def _end(store: Store, attempt: StoppingAttempt) -> None:
+    """Delete a stopping attempt, release what it has held, and deliver the outcome that was withheld for it."""
     store.stopping.drop(attempt.task)
     store.throttle_index.suspect(attempt.task)
     store.leases.orphan(attempt_owner_id(attempt.task, attempt.fence))
@@ -104,6 +108,7 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
         record_outcome(store, task, "lost")
         is_poison = task.peer_failures >= store.bounds.poison_limit
         recover_lost_attempt(store, task, "poison" if is_poison else "peer_lost", coded("peer.lost", peer=session.peer))
+    # The blame is provisional until each of the other peers has shown that it has survived.
     awaited = sorted([peer for peer in store.sessions.records if peer != session.peer])
     if awaited:
         store.peer_failures.losses.put(PeerLoss(session.peer, session.incarnation, [task.id for task in lost], awaited))
@@ -137,6 +142,7 @@ def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
 
 
 def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
+    """Note that it is now known whether `peer` has survived a failure. Forget the failure if it was the last."""
     store.peer_failures.losses.touch(loss.peer)
     loss.awaited.remove(peer)
     if not loss.awaited:
@@ -144,6 +150,7 @@ def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
 
 
 def _uncount_loss(store: Store, task_id: TaskId) -> None:
+    """Withdraw the blame for one peer failure from a task, and release the task if that ends its quarantine."""
     task = store.tasks.records.get(task_id)
     if task is None or not task.peer_failures:
         return
@@ -162,70 +169,89 @@ MAX_REPLACED_TYPES = 16
 
 
 def open_session(store: Store, command: OpenSession) -> None:
+    """Open a peer's session, or update it if the same process has sent the command."""
     session = store.sessions.records.get(command.peer)
-    if session is not None and session.incarnation > command.incarnation:
-        raise Rejection("superseded", incarnation=command.incarnation, peer=command.peer, current=session.incarnation)
-    if session is None and len(store.sessions.records) >= MAX_SESSIONS:
-        raise Rejection("too_many_sessions.peer", limit=MAX_SESSIONS)
-    new_handlers = [name for name in dict.fromkeys(command.info.handlers) if name not in store.handlers.records]
-    if len(store.handlers.records) + len(new_handlers) > MAX_HANDLERS:
-        raise Rejection("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
-    schedules.check_capacity(store, command.info.schedules)
+    _check_session(store, command, session)
     store.output.changed_peers.append(command.peer)
     store.now.id_key = store.now.id_key or command.id_key
     record_build(store, command.peer, command.build)
     if command.shard is not None:
         shards.identify(store, command.shard)
     schedules.declare(store, command.peer, command.info.schedules)
-    for name in new_handlers:
-        store.handlers.put(HandlerRecord(name))
+    for name in command.info.handlers:
+        if name not in store.handlers.records:
+            store.handlers.put(HandlerRecord(name))
     if session is not None:
         _forget_declarations(store, session)
     info = _extract_declarations(store, command.peer, command.info)
-    if session is not None and session.incarnation == command.incarnation:
+
+    if session is None:
+        _add_session(store, command, info)
+    elif session.incarnation == command.incarnation:
         _update(store, session, command, info)
         return
-    loss = None if session is None else _lose_session(store, session, "replaced")
-    store.sessions.put(
-        PeerSession(command.peer, command.incarnation, command.ttl_ms, store.now.index, info, info.slots)
-    )
-    _emit(store, "opened", command)
-    if session is not None and loss is not None:
-        assess(store, session, "restarted", *loss)
+    else:  # The peer has restarted before its session expired, so its attempts are lost.
+        lost, is_correlated = _lose_session(store, session, "replaced")
+        _add_session(store, command, info)
+        assess(store, session, "restarted", lost, is_correlated)
     record_return(store, command.peer)
+
+
+def _check_session(store: Store, command: OpenSession, session: PeerSession | None) -> None:
+    """Reject a session from an earlier process of the peer, or one that would exceed a limit."""
+    if session is not None and session.incarnation > command.incarnation:
+        raise Rejection("superseded", incarnation=command.incarnation, peer=command.peer, current=session.incarnation)
+    if session is None and len(store.sessions.records) >= MAX_SESSIONS:
+        raise Rejection("too_many_sessions.peer", limit=MAX_SESSIONS)
+    if len(store.handlers.records.keys() | command.info.handlers) > MAX_HANDLERS:
+        raise Rejection("too_many_handlers", field="handlers", limit=MAX_HANDLERS)
+    schedules.check_capacity(store, command.info.schedules)
+
+
+def _add_session(store: Store, command: OpenSession, info: PeerDescriptor) -> None:
+    session = PeerSession(command.peer, command.incarnation, command.ttl_ms, store.now.index, info, info.slots)
+    store.sessions.put(session)
+    _emit(store, "opened", session)
 
 
 def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> PeerDescriptor:
     """Store the handler signatures and defaults that a peer published, and return `info` without them.
 
-    If peers declare a handler differently, as during a deploy, the most recently published declaration supplies the
-    defaults. The declarations of the other live peers are retained, so that each task goes to a peer that accepts it.
-    A shard also retains the declared schedules, because it may receive their namespaces later.
+    A shard retains the declared schedules in `info`, because it may receive their namespaces later.
     """
     served = frozenset(info.handlers)
     for declared in info.declared:
         handler = store.handlers.records.get(declared.name)
         if handler is not None and declared.name in served and handler.declared != declared:
-            store.handlers.touch(declared.name)
-            handler.differing = {
-                other: current
-                for other, session in sorted(store.sessions.records.items())
-                if other != peer
-                and declared.name in session.info.handlers
-                and (current := handler.declaration_on(other)) is not None
-                and current != declared
-            }
-            previous, previous_throttle = handler.declared, handler.throttle
-            handler.declared = declared
-            if handler.throttle != previous_throttle:
-                handler.throttle_changed_seq = store.now.seq
-            if previous is not None and previous.types_digest != declared.types_digest:
-                replaced = ReplacedTypes(store.now.seq, previous.types_digest, previous.signature)
-                handler.replaced_types = (*handler.replaced_types, replaced)[-MAX_REPLACED_TYPES:]
-    return msgspec.structs.replace(info, declared=(), schedules=info.schedules if store.shard.records else ())
+            _replace_declaration(store, handler, peer, declared)
+    return replace(info, declared=(), schedules=info.schedules if store.shard.records else ())
+
+
+def _replace_declaration(store: Store, handler: HandlerRecord, peer: str, declared: Declaration) -> None:
+    """Make a peer's declaration the current one of a handler, so that it supplies the defaults of new tasks.
+
+    The declarations of the other live peers are retained, so that each task goes to a peer that accepts it.
+    """
+    store.handlers.touch(handler.name)
+    differing = {}
+    for other, session in sorted(store.sessions.records.items()):
+        theirs = handler.declaration_on(other)
+        if other != peer and handler.name in session.info.handlers and theirs is not None and theirs != declared:
+            differing[other] = theirs
+    previous = handler.declared
+    previous_throttle = handler.throttle
+    handler.declared = declared
+    handler.differing = differing
+    # Workflows from before the deploy must not fail for its changes. These two fields let them be recognized.
+    if handler.throttle != previous_throttle:
+        handler.throttle_changed_seq = store.now.seq
+    if previous is not None and previous.types_digest != declared.types_digest:
+        replaced = ReplacedTypes(store.now.seq, previous.types_digest, previous.signature)
+        handler.replaced_types = (*handler.replaced_types, replaced)[-MAX_REPLACED_TYPES:]
 
 
 def _forget_declarations(store: Store, session: PeerSession) -> None:
+    """Remove a peer from the lists of peers that declare a handler differently."""
     for name in session.info.handlers:
         handler = store.handlers.records[name]
         if session.peer in handler.differing:
@@ -234,6 +260,7 @@ def _forget_declarations(store: Store, session: PeerSession) -> None:
 
 
 def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
+    """Delete a session and end its stopping attempts. The caller must have dealt with its running tasks."""
     _forget_declarations(store, session)
     for _, attempt in sorted(store.stopping.records.items()):
         if attempt.peer == session.peer:
@@ -244,6 +271,7 @@ def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
+    """Give a live session the peer's current description. An expiry that the leader decided earlier is now void."""
     changed = session.info != info
     with store.sessions.edit(session):
         session.ttl_ms, session.info, session.slots = command.ttl_ms, info, info.slots
@@ -253,6 +281,7 @@ def _update(store: Store, session: PeerSession, command: OpenSession, info: Peer
 
 
 def update(store: Store, command: UpdateSession) -> None:
+    """Set the number of slots that a peer offers, and let placement use the peer again after a missed claim."""
     session = store.session_of(command)
     store.sessions.touch(session.peer)
     session.slots, session.missed_claim = command.slots, False

@@ -31,6 +31,7 @@ class RetryPlan(NamedTuple):
 
 def retry(store: Store, command: RetryTask) -> Done:
     """Retry a failed task. It keeps its ID, sequence number and attempt count."""
+    # `plan_retry` omits this check, because a preview does not restore the archive.
     archive.check_restored(store, _find_failed(store, command))
     task, submission = plan_retry(store, command)
     submit.check_limits(store, submission)
@@ -64,7 +65,9 @@ def check_choice(store: Store, task: Task, children: RetryPoint, choice: RetryFr
 
 
 def _find_failed(store: Store, command: RetryTask) -> Task:
+    """Return the failed task that a command names, or reject the command."""
     task = store.tasks.records.get(command.task) or submit.find_ended(store, command)
+    # A bulk retry names the last end that it has seen, so that it does not retry the same task twice.
     has_failed_again = command.ended_by is not None and task.end_seq > command.ended_by
     if was_retried(task) and (task.state is not FAILED or has_failed_again):
         raise Rejection("already_retried", task=task.id, state=task.state)
@@ -118,6 +121,7 @@ def _check_key_holders(store: Store, task: Task) -> None:
     holders = None if key is None else store.unique_keys.holders.get(key)
     if not holders:
         return
+    # Search the tasks that wait for this one, directly or indirectly, for a holder of the key.
     pending, seen = [task.id], set[int]()
     while pending:
         for seq in store.graph.dependents.get(pending.pop(), ()):
@@ -131,6 +135,7 @@ def _check_key_holders(store: Store, task: Task) -> None:
 
 
 def _resolve_dependencies(store: Store, submission: submit.SubmissionPlan, task: Task, command: RetryTask) -> None:
+    """Find the outcome of each dependency of a retried task, or reject the retry if one is no longer retained."""
     copy = archive.find_copy(store, task)
     found = {finished.id: finished for finished in (*(copy.dependencies if copy else ()), *command.found)}
     for dependency in task.after:

@@ -31,6 +31,7 @@ def note_own_options(store: Store, task: Task, new: NewTask) -> None:
 
 
 def queue_for_retry(store: Store, task: Task) -> str:
+    """Return the queue that the handler declares now, unless the submission has chosen its own."""
     declared = store.declaration_of(task.handler)
     if declared is None or "queue" in _list_own_options(task):
         return task.queue
@@ -56,14 +57,15 @@ def timeout_for_retry(store: Store, task: Task) -> int:
 def options_for_retry(store: Store, task: Task, call: NewTask | None = None) -> TaskOptions | None:
     """Return a task's options with the current declared ones and throttle. `call` is a workflow's repeated request."""
     old = task.options or _NO_OPTIONS
-    if call is not None:
-        current, kept = call.options or _NO_OPTIONS, frozenset[str]()
+    if call is not None:  # The workflow's code has just made the request, so all its options are current.
+        changes = {name: getattr(call.options or _NO_OPTIONS, name) for name in _DECLARED_FIELDS}
+    elif store.declaration_of(task.handler) is not None:
+        declared = _find_declared_options(store, task)
+        changes = {name: getattr(declared, name) for name in _DECLARED_FIELDS if name not in _list_own_options(task)}
     else:
-        current = old if store.declaration_of(task.handler) is None else _find_declared_options(store, task)
-        kept = frozenset(_list_own_options(task))
-    changes = {name: getattr(current, name) for name in _DECLARED_FIELDS if name not in kept}
+        changes = {}
     options = replace(old, throttle=_find_current_throttle(store, task), **changes)
-    return task.options if options == old else options
+    return task.options if options == old else options  # A task without options must not get empty ones.
 
 
 def _list_own_options(task: Task) -> OwnOptions:
@@ -71,6 +73,7 @@ def _list_own_options(task: Task) -> OwnOptions:
 
 
 def _find_current_throttle(store: Store, task: Task) -> Throttle | None:
+    """Return a task's throttle with the limits that apply now, because its old ones would replace those."""
     throttle = (task.options or _NO_OPTIONS).throttle
     if throttle is None:
         return None  # Its claim adopts one that was declared later.

@@ -33,6 +33,7 @@ def stage_batch(store: Store, command: StageBatch) -> None:
     record = store.staging.attempts.records.get(parent.id) or StagingRecord(
         parent.id, parent.fence, lineage_below(parent)
     )
+    # Housekeeping is still discarding the tasks of an earlier attempt.
     if record.fence != parent.fence:
         raise Rejection("overloaded.staging", task=parent.id)
     # A peer repeats a batch whose outcome is unknown.
@@ -75,14 +76,18 @@ def settle_next(store: Store, record: StagingRecord) -> None:
     if remaining is None:
         store.staging.attempts.drop(record.parent)
         return
-    staged = store.staging.tasks.records[remaining[0][1]]
+    _, task_id = remaining[0]
+    staged = store.staging.tasks.records[task_id]
     task = staged.task
     if record.state == "committed" and staged.original is None:
         actual = _create(store, record, task)
         if actual != task.id and task.id in store.staging.index.needed:
-            store.staging.tasks.put(replace(staged, position=staged.position + record.next_position, original=actual))
+            # The task is a duplicate. Its record moves behind the staged tasks that depend on it, to redirect them.
+            last_position = staged.position + record.next_position
+            store.staging.tasks.put(replace(staged, position=last_position, original=actual))
             return
     store.staging.tasks.drop(task.id)
+    # The staged task may have kept the tombstones of its dependencies and of its idempotency key beyond their time.
     for needed in staged.needed:
         drop_if_unused(store, needed)
     if task.key and (holder := store.tasks.keys.get((task.namespace, task.key))) is not None:

@@ -109,6 +109,7 @@ class SubmissionPlan(msgspec.Struct):
 
 
 def submit(store: Store, command: Submit) -> Done:
+    """Create the tasks of a request, and return for each the ID of the new task or of the one that it duplicates."""
     plan = plan_submission(store, command.tasks, command.lookup_index, command.found)
     apply_submission(store, plan)
     return Done(plan.ids)
@@ -141,6 +142,7 @@ def check_staged_submission(store: Store, plan: SubmissionPlan, lookup_index: in
     """Validate tasks that are created later. The caller has resolved their dependencies."""
     tasks = tuple(plan.new.values())
     check_owned(store, [task.namespace for task in tasks])
+    # This only rejects reused keys and IDs. Its plan is discarded, because duplicates are resolved at creation.
     _deduplicate(store, SubmissionPlan(), tasks, lookup_index, NO_TASK)
     _check_admission(store, plan, tasks)
 
@@ -155,6 +157,7 @@ def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId])
 
 
 def _check_admission(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...]) -> None:
+    """Reject a submission that conflicts with a staged task, exceeds a limit or names an unusable config."""
     if store.staging.index.keys:
         _check_staged_keys(store, tasks)
     check_limits(store, plan)
@@ -175,7 +178,8 @@ def _check_staged_keys(store: Store, tasks: tuple[NewTask, ...]) -> None:
 def _deduplicate(
     store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...], lookup_index: int, ending: TaskId
 ) -> None:
-    """Separate new tasks from duplicates, first by idempotency key and then by unique key."""
+    """Add each task to the plan as a new one or as a duplicate, first by idempotency key and then by unique key."""
+    # A task can also duplicate an earlier one of the same request.
     keys: dict[tuple[str, str], NewTask | KeyUse] = {}
     unique_keys: dict[UniqueKey, TaskId] = {}
     for task in tasks:
@@ -189,37 +193,55 @@ def _deduplicate(
         if task.id in plan.new or task.id in store.tasks.records or has_ended:
             raise Rejection("duplicate_id.task", field="id", task=task.id)
         if task.key:
-            if lookup_index < store.now.lookup_floor:
+            if lookup_index < store.now.lookup_floor:  # A task with this key may have just moved to the history.
                 raise Rejection("stale_lookup")
             keys[task.namespace, task.key] = task
-        if task.options is not None or task.signal is not None:
-            existing = _first_with_unique_key(store, unique_keys, task, ending)
-            original = _find_original(store, plan, task, existing, ending)
-            if original is not None:
-                _add_alias(plan, task, original)
-                if task.key:
-                    keys[task.namespace, task.key] = KeyUse(original, task.digest)
-                    plan.duplicates.append(task)
-                continue
-            if existing is not None:
-                task = msgspec.structs.replace(task, after=(existing,), run_after_failure=True)  # noqa: PLW2901
-            if (unique_key := unique_key_of(task)) is not None:
-                unique_keys[unique_key] = task.id
-            plan.with_options.append(task)
-        plan.new[task.id] = task
-        plan.ids.append(task.id)
+        if task.options is None and task.signal is None:
+            plan.new[task.id] = task
+            plan.ids.append(task.id)
+            continue
+        original = _plan_by_unique_key(store, plan, task, unique_keys, ending)
+        if original is not None and task.key:
+            keys[task.namespace, task.key] = KeyUse(original, task.digest)
+            plan.duplicates.append(task)
+
+
+def _plan_by_unique_key(
+    store: Store, plan: SubmissionPlan, task: NewTask, request_keys: dict[UniqueKey, TaskId], ending: TaskId
+) -> TaskId | None:
+    """Add a task that may have a unique key to the plan. Return the task that stands for it if it is a duplicate."""
+    existing = _first_with_unique_key(store, request_keys, task, ending)
+    original = _find_original(store, plan, task, existing, ending)
+    if original is not None:
+        _add_alias(plan, task, original)
+        return original
+    if existing is not None:
+        # The key's holder cannot take this submission, for example because it has started. The new task follows it.
+        task = replace(task, after=(existing,), run_after_failure=True)
+    if (unique_key := unique_key_of(task)) is not None:
+        request_keys[unique_key] = task.id
+    plan.with_options.append(task)
+    plan.new[task.id] = task
+    plan.ids.append(task.id)
+    return None
 
 
 def _find_original(
     store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId | None, ending: TaskId
 ) -> TaskId | None:
-    """Return the task that stands for a submission whose unique key `existing` has, or None if it needs its own."""
+    """Return the task that takes a submission's signal or stands in for it, or None if a new task is needed.
+
+    `existing` is the latest task with the submission's unique key. The signal or the debouncing is added to the plan.
+    """
     if task.signal is not None:
-        receiver = find_receiver(store, task, ending) or (existing if existing in plan.new else None)
+        receiver = find_receiver(store, task, ending)
+        if receiver is None and existing in plan.new:
+            receiver = existing
         plan.signals.append((task, receiver or task.id))
         return receiver
-    if existing is not None and is_replaceable(task) and not _debounce(store, plan, task, existing):
-        return None
+    if existing is not None and is_replaceable(task):
+        is_merged = _debounce(store, plan, task, existing)
+        return existing if is_merged else None
     return existing
 
 
@@ -234,6 +256,7 @@ def _debounce(store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskI
 
 
 def _add_alias(plan: SubmissionPlan, duplicate: NewTask, existing: TaskId) -> None:
+    """Answer a duplicate with the ID of an existing task, and redirect the tasks that depend on it there."""
     plan.aliases[duplicate.id] = existing
     plan.ids.append(existing)
 
@@ -241,6 +264,7 @@ def _add_alias(plan: SubmissionPlan, duplicate: NewTask, existing: TaskId) -> No
 def _first_with_key(
     store: Store, request_keys: dict[tuple[str, str], NewTask | KeyUse], task: NewTask
 ) -> Task | Tombstone | NewTask | KeyUse | None:
+    """Return whatever has first used the idempotency key of `task`, in the cluster or earlier in the request."""
     key = (task.namespace, task.key)
     known = store.tasks.keys.get(key)
     if known is None:
@@ -257,9 +281,10 @@ def _first_with_unique_key(
 
 
 def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
-    """Return the latest unfinished task other than `ending` that has a unique key, or None."""
+    """Return the latest unfinished task other than `ending` that has a unique key or waits for it, or None."""
     if key in store.unique_keys.waiting:
-        return store.by_seq[store.unique_keys.waiting[key][-1][1]].id
+        _, seq = store.unique_keys.waiting[key][-1]
+        return store.by_seq[seq].id
     holders = (store.by_seq[seq].id for seq in reversed(store.unique_keys.holders.get(key, ())))
     return next((holder for holder in holders if holder != ending), None)
 
@@ -273,19 +298,19 @@ def _resolve_dependencies(
     otherwise.
     """
     earlier: set[TaskId] = set()
-    forward = False
+    refers_forward = False
     by_id = {finished.id: finished for finished in found}
     for task in plan.new.values():
         if task.after:
             after = tuple(dict.fromkeys([plan.aliases.get(name, name) for name in task.after]))
             for dependency in after:
                 if dependency in plan.new:
-                    forward = forward or dependency not in earlier
+                    refers_forward = refers_forward or dependency not in earlier
                 else:
                     resolve_dependency(store, plan, by_id.get(dependency), dependency, lookup_index)
             plan.after[task.id] = after
         earlier.add(task.id)
-    if forward and (cycle := find_cycle(plan.after)):
+    if refers_forward and (cycle := find_cycle(plan.after)):
         raise Rejection("cycle", field="after", cycle=" -> ".join(cycle[:8]))
 
 
@@ -301,27 +326,44 @@ def resolve_dependency(
 
 
 def check_limits(store: Store, plan: SubmissionPlan) -> None:
-    bounds, count = store.bounds, len(store.tasks.records) + len(store.staging.tasks.records) + len(plan.new)
+    """Reject a submission that would exceed a limit of the cluster or a quota of a namespace."""
+    bounds = store.bounds
+    count = len(store.tasks.records) + len(store.staging.tasks.records) + len(plan.new)
     if count > bounds.live_tasks and plan.new:
         raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
+
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
-    size += sum([len(known.result or b"") for known in plan.found.values()])
-    if plan.signals:
-        for request, _ in plan.signals:
-            namespaces.check_open(store, request.namespace)
-        size += signals.check_start_signals(store, plan.signals)
-    for replaced, task in plan.replacements.items():
-        size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
-        namespaces.check_open(store, task.namespace)
-    if size > 0 and store.live_bytes + size > bounds.live_bytes:
+    if plan.found:
+        size += sum([len(known.result or b"") for known in plan.found.values()])
+    if plan.signals or plan.replacements:
+        size += _check_changes_to_existing(store, plan)
+    total_bytes = store.live_bytes + size
+    if size > 0 and total_bytes > bounds.live_bytes:
         raise Rejection("too_many_bytes", limit=bounds.live_bytes)
-    uses_reserve = 2 * (store.live_bytes + size) > bounds.live_bytes or 2 * count > bounds.live_tasks
-    if uses_reserve and plan.repeated is None and any(store.is_workflow(task.handler) for task in plan.new.values()):
+
+    # New workflows get only half of each limit. If they filled it, none of them could make a call and end.
+    is_half_full = 2 * total_bytes > bounds.live_bytes or 2 * count > bounds.live_tasks
+    is_from_workflow = plan.repeated is not None
+    if is_half_full and not is_from_workflow and any(store.is_workflow(task.handler) for task in plan.new.values()):
         raise Rejection("too_many_bytes.workflows", limit=bounds.live_bytes, tasks=bounds.live_tasks)
     if plan.with_options:
         store.throttle_index.check_capacity(plan.with_options, store.staging.index.throttles)
     if store.namespaces.records:
         namespaces.check_quotas(store, plan.new.values(), is_only_child=plan.is_only_child)
+
+
+def _check_changes_to_existing(store: Store, plan: SubmissionPlan) -> int:
+    """Check the signals and debounced replacements of a submission, and return the bytes that they add.
+
+    They may create no task, so the check of the quotas would not notice that their namespace is closed.
+    """
+    for request, _ in plan.signals:
+        namespaces.check_open(store, request.namespace)
+    size = signals.check_start_signals(store, plan.signals)
+    for replaced, task in plan.replacements.items():
+        namespaces.check_open(store, task.namespace)
+        size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
+    return size
 
 
 def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None = None) -> None:
@@ -332,6 +374,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         restore_tombstone(store, found)
     for duplicate in plan.duplicates:
         record_duplicate(store, duplicate, plan.aliases[duplicate.id])
+    # The calls that a retried workflow makes again keep their IDs, so their old outcomes must go first.
     repeated = {call: old for call, old in (plan.repeated or {}).items() if call in plan.new}
     for ended in repeated.values():
         revive_task(store, ended, plan.choice)
@@ -377,6 +420,7 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
     if (key := unique_key_of(task)) is None or (latest := _holder_of(store, key)) is None:
         return
     holder = store.tasks.records[latest]
+    # If the debounced holder fails, its retry must not run outdated arguments after this task.
     if holder.options is not None and holder.options.debounce_ms:
         store.tasks.touch(latest)
         runtime_of(holder).successor_seq = task.seq
@@ -397,9 +441,10 @@ def start_next_runs(store: Store) -> None:
     while store.next_runs:
         run, types_digest, dropped_by = store.next_runs.pop(0)
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
-        failing = _first_with_unique_key(store, {}, run, NO_TASK)
-        if failing is not None:
-            plan.new[run.id], plan.after[run.id] = replace(run, run_after_failure=True), (failing,)
+        # Any task that could read the signals would have received them, so this one is in its failure handler.
+        holder = _first_with_unique_key(store, {}, run, NO_TASK)
+        if holder is not None:
+            plan.new[run.id], plan.after[run.id] = replace(run, run_after_failure=True), (holder,)
         apply_submission(store, plan)
         if dropped_by:
             error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
@@ -417,12 +462,27 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
     if found.id in store.history.tombstones.records:
         return
     size = len(found.result or b"")
-    tombstone = Tombstone(found.id, 0, "", "", b"", found.state, found.result, 0, 0, 0, size, b"", payload_bytes=size)
-    tombstone.producer = found.producer
+    tombstone = Tombstone(
+        id=found.id,
+        seq=0,
+        namespace="",
+        key="",
+        digest=b"",
+        state=found.state,
+        result=found.result,
+        index=0,
+        end_seq=0,
+        until_elapsed=0,
+        size=size,
+        packed=b"",
+        payload_bytes=size,
+        producer=found.producer,
+    )
     store.history.tombstones.put(tombstone)
 
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
+    """Return the record of a new task, with the next sequence number. `_begin` gives it its first real state."""
     store.now.seq += 1
     delay_ms = max(0, new.delay_ms - new.waited_ms)
     task = Task(
@@ -463,6 +523,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
 
 
 def _find_types_digest(store: Store, new: NewTask, lineage: Lineage | None) -> bytes:
+    """Return the digest of the handler's current types, if the task is a workflow or the child of one."""
     declared = store.declaration_of(new.handler)
     if declared is None:
         return b""
@@ -475,6 +536,7 @@ def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tu
     journal = store.workflows.journals.records.get(old.id)
     return replace(
         old,
+        # A child workflow that has restarted continues with the arguments that its journal belongs to.
         args=old.args if journal is not None and journal.restarts else args,
         after=after,
         deadline_ms=_deadline_of(store, new),
@@ -488,6 +550,7 @@ def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tu
 
 
 def _deadline_of(store: Store, new: NewTask) -> int:
+    """Return the Unix time of a submission's deadline, or 0. Time in an outbox counts towards a relative one."""
     if not new.deadline_in_ms:
         return new.deadline_ms
     return max(1, min(store.scheduling_ms + new.deadline_in_ms - new.waited_ms, MAX_MS))
@@ -502,6 +565,7 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     failed_dependency = None
     for dependency in task.after:
         tombstone = store.history.tombstones.records.get(dependency)
+        # The dependency is unfinished, or housekeeping has yet to reach this task among its dependents.
         if tombstone is None or (tombstone.notify_state is NotifyState.PENDING and tombstone.notified_seq < task.seq):
             task.pending_dependencies += 1  # The task will be notified later.
         elif failed_dependency is None and fails_dependent(task, tombstone):
@@ -528,6 +592,7 @@ def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     runtime_of(task).was_retried = True
     task.queue, task.retry = queue_for_retry(store, task), policy_for_retry(store, task)
     task.timeout_ms, task.options = timeout_for_retry(store, task), options_for_retry(store, task)
+    # Another task may have taken the key, or another run of the schedule may have begun, since the failure.
     if unique_key_of(task) in store.unique_keys.holders or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, False, "retried")) is not None:
@@ -557,6 +622,7 @@ def find_ended(store: Store, command: RetryTask) -> Task:
         raise Rejection("not_found.purged", task=command.task)
     if task.id != command.task or not is_plausible(store, task):
         raise Rejection("malformed.history_record", field="record", task=command.task)
+    # A new task has taken the idempotency key since, and two tasks cannot have the same one.
     if task.key and (task.namespace, task.key) in store.tasks.keys:
         raise Rejection("key_reused.retry", field="key", key=task.key)
     return task

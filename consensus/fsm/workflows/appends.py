@@ -19,22 +19,28 @@ from quorate.scheduling.model.journal import MAX_DEPTH, MAX_UNFINISHED_CHILDREN,
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
 from quorate.scheduling.model.types import MAX_MS
 
+MAX_APPEND_NUMBER = 1 << 48
+"""The highest value that a `Count` can store."""
 TIMEOUT_PRECISION_MS = 500
 """The end of an attempt's timeout moves by no less than this, so that quick writes need not change the task."""
 
 
 def append_records(store: Store, task: Task, command: AppendJournal) -> WorkflowRecord:
+    """Append the records of a validated command, store its status, and return the workflow's record."""
     record = runs.start(store, task)
     for event in command.records:
-        runs.append_record(store, record, replace(event, peer=task.peer[:TEXT_MAX]) if type(event) is Ended else event)
-        if isinstance(event, Raised):
+        if type(event) is Ended:  # A call that the workflow ends itself, such as a step, has run on its own peer.
+            runs.append_record(store, record, replace(event, peer=task.peer[:TEXT_MAX]))
+            continue
+        runs.append_record(store, record, event)
+        if isinstance(event, Called):
+            record.raised_type = None  # The function is still making calls, so no earlier error has ended it.
+        elif isinstance(event, Raised):
             record.raised_type = event.error_type
             store.tasks.touch(task.id)
             runtime = runtime_of(task)
             runtime.summary = replace(runtime.summary, failed_calls=event.failed_calls)
-        elif isinstance(event, Called):
-            record.raised_type = None
-    record.next_number = min(command.number + 1, 1 << 48)
+    record.next_number = min(command.number + 1, MAX_APPEND_NUMBER)
     # Every replay can write these again, so they must not excuse the next timeout.
     advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
     runs.record_status(store, task, record, command.status, advanced=advanced)
@@ -43,14 +49,18 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
 
 
 def load_signals(store: Store, task: Task, command: AppendJournal) -> None:
+    """Move the next signals with the name that a workflow wants to read from its backlog to its journal."""
     record = runs.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)
-    record.next_number = min(command.number + 1, 1 << 48)
+    record.next_number = min(command.number + 1, MAX_APPEND_NUMBER)
     _restart_timeout(store, task, command.step_timeout_ms)
 
 
 def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
-    """Give the attempt its time again. The timeout of a workflow's attempt only detects that it hangs."""
+    """Give the attempt its full time again, or the time of its current step if that is longer.
+
+    The timeout of a workflow's attempt only detects that it hangs.
+    """
     if not task.timeout_ms:
         return
     due_ms = min(store.now.elapsed + max(task.timeout_ms, step_timeout_ms) + store.bounds.attempt_grace_ms, MAX_MS)
@@ -74,19 +84,21 @@ def link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child:
 
 
 def send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
+    """Deliver a signal that one workflow sends to another, or to itself."""
     if transitions.live_task(store, signal.task).namespace != signal.namespace:
         raise Rejection("not_found.task", task=signal.task)
     try:
         child = _find_child(store, signal.task, sender)
         signals.send_signal(store, SendSignal(signal.task, signal.name, signal.value), child)
     except Rejection as rejection:
+        # To the sender, `journal_full` would mean its own journal. It should wait and try again instead.
         if rejection.outcome.reason == "journal_full" and signal.task != sender.id:
             raise Rejection("delayed.signal", task=signal.task) from None
         raise
 
 
 def _find_child(store: Store, ancestor: TaskId, task: Task) -> str:
-    """Return the child of `ancestor` that is a task or leads to it through unfinished tasks, or else ""."""
+    """Return the child of `ancestor` that is `task` itself or one of its unfinished ancestors, or else ""."""
     for _ in range(MAX_DEPTH):
         if task.lineage is not None and task.lineage.parent == ancestor:
             return task.id
@@ -97,6 +109,7 @@ def _find_child(store: Store, ancestor: TaskId, task: Task) -> str:
 
 
 def check_children(store: Store, record: WorkflowRecord, children: list[NewTask]) -> None:
+    """Reject new children that exceed a workflow's limits, or that could be resolved to an existing task."""
     if len(record.all_children) + len(children) > MAX_UNFINISHED_CHILDREN:
         raise Rejection("delayed.children", limit=MAX_UNFINISHED_CHILDREN)
     if any(child.key or unique_key_of(child) for child in children):
@@ -110,6 +123,7 @@ def check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None
     abandoned = store.workflows.abandoned.records.get(task.id)
     stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
     for call, record in calls.items():
+        # A round above 0 means that a retry repeats the call.
         if record.round and (call in store.tasks.records or call in store.stopping.records or call in stopping):
             raise Rejection("delayed.unfinished", task=call)
 
@@ -119,7 +133,7 @@ def check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTas
     calls = [new.id for new in forgotten if store.is_workflow(new.handler)]
     if not calls or record.has_choice:
         return
-    children = journals.list_submitted_children(journals.read(store, record, 0, record.size_bytes))
+    children = journals.list_submitted_children(journals.read_all(store, record))
     for call in calls:
         if call in children:
             raise Rejection("needs_choice.expired", task=call)

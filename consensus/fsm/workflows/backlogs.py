@@ -29,7 +29,8 @@ MAX_PAGE_BYTES = 256 * 1024
 
 def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> None:
     """Add a signal to the end of the backlog, or return it to the place that it had there."""
-    record.backlog = record.backlog or store.next_ticket()
+    if not record.backlog:
+        record.backlog = store.next_ticket()
     number = signal.backlog_number
     while not number or (record.backlog, number) in store.workflows.backlog_signals.records:
         number = store.next_ticket()
@@ -41,21 +42,23 @@ def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> 
 
 
 def list_numbers(store: Store, record: WorkflowRecord) -> Iterable[int]:
+    """List the numbers of the signals in a workflow's backlog, oldest first."""
     return store.workflows.backlog_index.numbers.get(record.backlog, ())
 
 
 def list_names(store: Store, record: WorkflowRecord) -> tuple[str, ...]:
+    """List the distinct names of the signals in a workflow's backlog."""
     return tuple(sorted(store.workflows.backlog_index.by_name.get(record.backlog, ())))
 
 
 def find_oldest(store: Store, record: WorkflowRecord) -> Signalled:
     """Return the first signal of a backlog that is not empty."""
-    return store.workflows.backlog_signals.records[
-        record.backlog, store.workflows.backlog_index.numbers[record.backlog][0]
-    ].signal
+    number = store.workflows.backlog_index.numbers[record.backlog][0]
+    return store.workflows.backlog_signals.records[record.backlog, number].signal
 
 
 def remove(store: Store, record: WorkflowRecord, number: int) -> BacklogSignal:
+    """Take a signal out of a workflow's backlog, and return it."""
     waiting = store.workflows.backlog_signals.drop((record.backlog, number))
     record.backlog_signals -= 1
     record.backlog_bytes -= waiting.size_bytes
@@ -63,6 +66,7 @@ def remove(store: Store, record: WorkflowRecord, number: int) -> BacklogSignal:
 
 
 def move_to_journal(store: Store, record: WorkflowRecord, number: int) -> None:
+    """Move a signal from the backlog to the end of the journal, where the workflow can read it."""
     waiting = remove(store, record, number)
     # Once the journal has started, its timestamps are the workflow's clock, which must not go back.
     journals.append(store, record, waiting.signal, None if record.version else waiting.at_ms)
@@ -74,6 +78,7 @@ def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> 
     if by_name is None:
         return
     numbers = list_numbers(store, record) if name is None else by_name.get(name, ())
+    # A page has as many signals as the journal already has, so a run loads at most twice as many as it reads.
     count = min(max(record.signals, FIRST_PAGE_SIGNALS), MAX_PAGE_SIGNALS)
     limit_bytes = record.size_bytes + MAX_PAGE_BYTES
     store.workflows.journals.touch(record.task)

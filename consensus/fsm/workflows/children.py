@@ -18,10 +18,10 @@ from quorate.scheduling.model.task import State, Task, TaskId
 
 def outcome_of(store: Store, task: Task) -> Ended:
     """Describe an ended task for the journal of its workflow."""
-    namespace = "" if task.lineage is None or task.lineage.parent_namespace == task.namespace else task.namespace
+    is_foreign = task.lineage is not None and task.lineage.parent_namespace != task.namespace
     error = task.error if task.state is FAILED else None
     failed_calls = () if error is None else list_causes(task)
-    if namespace:
+    if is_foreign:
         failed_calls = failed_calls[-1:]  # The caller may have no access to the calls of a workflow there.
     record = store.workflows.journals.records.get(task.id)
     has_restarted = record is not None and record.restarts > 0  # Its journal no longer shows the earlier calls.
@@ -30,7 +30,7 @@ def outcome_of(store: Store, task: Task) -> Ended:
         task.result,
         error,
         peer=task.peer[:TEXT_MAX],
-        namespace=namespace[:TEXT_MAX],
+        namespace=task.namespace[:TEXT_MAX] if is_foreign else "",
         failed_calls=failed_calls,
         has_completed_calls=task.state is not SUCCEEDED and (has_restarted or bool(retry_point_of(task).completed)),
     )
@@ -39,31 +39,42 @@ def outcome_of(store: Store, task: Task) -> Ended:
 def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
     """Give the outcome of a task to its parent, if that is a workflow that waits for it.
 
-    The outcome is withheld while the task's handler or one of its abandoned descendants may still run, so that no
-    compensation overtakes them.
+    If the parent has ended and this was the last of its abandoned children, its own outcome was withheld until now.
+    That outcome then goes to the next workflow up the chain, and so on.
     """
     call: tuple[TaskId, Ended] | None = (parent, outcome)
     while call is not None:
-        parent, child = call[0], call[1].call
-        record, abandoned = store.workflows.journals.records.get(parent), store.workflows.abandoned.records.get(parent)
-        is_awaited = record is not None and child in record.children
-        is_earlier = record is not None and child in record.earlier_children
-        if not (is_awaited or is_earlier) and (abandoned is None or child not in abandoned.children):
-            return
-        if withhold_outcome(store, child, call):
-            return
-        if record is not None and is_awaited:
-            store.workflows.journals.touch(parent)
-            record.children.remove(child)
-            journals.deliver(store, record, call[1])
-        elif record is not None and is_earlier:
-            store.workflows.journals.touch(parent)
-            record.earlier_children.remove(child)
-        call = None if abandoned is None else _forget_abandoned(store, abandoned, child)
+        call = _report_to_parent(store, *call)
+
+
+def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[TaskId, Ended] | None:
+    """Deliver or withhold one outcome. Return the parent's own workflow and outcome, if those are now due."""
+    child = outcome.call
+    record = store.workflows.journals.records.get(parent)
+    abandoned = store.workflows.abandoned.records.get(parent)
+    is_awaited = record is not None and child in record.children
+    is_from_before_restart = record is not None and child in record.earlier_children
+    is_abandoned = abandoned is not None and child in abandoned.children
+    if not (is_awaited or is_from_before_restart or is_abandoned):
+        return None
+    if withhold_outcome(store, child, (parent, outcome)):
+        return None
+    if record is not None and is_awaited:
+        store.workflows.journals.touch(parent)
+        record.children.remove(child)
+        journals.deliver(store, record, outcome)
+    elif record is not None and is_from_before_restart:
+        store.workflows.journals.touch(parent)
+        record.earlier_children.remove(child)  # The new journal does not have this call.
+    return None if abandoned is None else _forget_abandoned(store, abandoned, child)
 
 
 def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> bool:
-    """Store an outcome with whatever a task has left running. Return False if nothing is left."""
+    """Store an outcome with the stopping attempt or the abandoned children of a task, if it has either.
+
+    Return whether it has. The outcome is then delivered when those have stopped, so that no compensation overtakes
+    them.
+    """
     for table in (store.stopping, store.workflows.abandoned):
         if task in table.records:
             table.touch(task)
@@ -92,13 +103,17 @@ def note_caller(store: Store, task: Task, parent: TaskId) -> None:
 
 
 def leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succeeded: bool) -> None:
-    """Cancel the children of a workflow that ends. It keeps its throttle until the cancelled ones have stopped."""
+    """Queue the children of a workflow that ends for cancellation, unless it has succeeded."""
     if has_succeeded:
-        to_cancel, spared = [], record.all_children
+        to_cancel = []
+        spared = record.all_children
     elif task.state is State.CANCELLED or record.cancellation is not None:
-        to_cancel, spared = record.all_children, []
+        to_cancel = record.all_children
+        spared = []
     else:
-        to_cancel, spared = record.children, record.earlier_children  # A retry could not repeat the earlier ones.
+        to_cancel = record.children
+        spared = record.earlier_children  # They are from before a restart, so a retry could not repeat them.
+    # The workflow keeps its throttle until all cancelled children have stopped, also those that its code has cancelled.
     has_throttle = held_key_of(task) is not None
     stopping = [child for child in spared if has_throttle and _is_stopping(store.tasks.records.get(child))]
     if to_cancel or stopping:
@@ -106,12 +121,18 @@ def leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succ
 
 
 def _is_stopping(child: Task | None) -> bool:
+    """Return whether a child is cleaning up, or has ended (None) while its handler or descendants still run."""
     return child is None or (child.runtime is not None and child.runtime.is_cancelling)
 
 
 def _abandon(store: Store, task: Task, children: list[TaskId], *, to_cancel: list[TaskId]) -> None:
+    """Record the children that an ended workflow waits for, together with any that remain from before a retry."""
     earlier = store.workflows.abandoned.records.get(task.id) or AbandonedChildren(task.id)
-    children, to_cancel = children + earlier.children, to_cancel + earlier.to_cancel
-    store.workflows.abandoned.put(
-        AbandonedChildren(task.id, children, to_cancel, None, task.schedule, held_key_of(task))
+    abandoned = AbandonedChildren(
+        parent=task.id,
+        children=children + earlier.children,
+        to_cancel=to_cancel + earlier.to_cancel,
+        schedule=task.schedule,
+        throttle=held_key_of(task),
     )
+    store.workflows.abandoned.put(abandoned)

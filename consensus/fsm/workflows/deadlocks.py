@@ -36,18 +36,22 @@ def resolve(store: Store, fail_task: FailTask) -> None:
     """End each deadlock that the current log entry has formed."""
     suspects = store.throttle_index.suspects
     while suspects:
+        # The nodes are task IDs and tuples, which can be compared only as text. All peers must use the same order.
         nodes = sorted(suspects, key=ascii)
         suspects.clear()
         cleared: set[WaitNode] = set()
         for node in nodes:
             knot = _find_knot(store, node, cleared)
             cleared.add(node)
+            # A throttle is a tuple. Only a knot that contains one is resolved here.
             if any(isinstance(member, tuple) for member in knot):
                 _end_deadlock(store, knot, fail_task)
 
 
 def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> Collection[WaitNode]:
     """Return the knot that contains a node, which is empty if there is none. The `cleared` nodes are in no knot."""
+    # Search depth first for everything that `start` waits for, and note who waits for each node. A single node that can
+    # make progress shows that there is no knot.
     waiters = defaultdict[WaitNode, list[WaitNode]](list, {start: []})
     path = [(start, iter(_list_awaited(store, start)))]
     while path:
@@ -77,6 +81,7 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
     if isinstance(node, tuple):
         return store.throttle_index.list_blocking_holders(node)
     task, abandoned = store.tasks.records.get(node), store.workflows.abandoned.records.get(node)
+    # A handler that stops, or a child that is about to be cancelled, will change the graph by itself.
     if node in store.stopping.records or (abandoned is not None and abandoned.to_cancel):
         return ()
     cancelled = [] if abandoned is None else abandoned.children
@@ -87,6 +92,7 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
 
 
 def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
+    """List what an unfinished task waits for: its throttle, the children that it awaits, or its dependencies."""
     if task.state not in (READY, BLOCKED) or _has_time_limit(task):
         return ()
     if task.state is READY:
@@ -98,10 +104,12 @@ def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
     if not _is_child(store, task):
         return ()  # Unlike the children of a workflow, other graphs of tasks can be too large to search.
     unfinished = [dependency for dependency in task.after if dependency in store.tasks.records]
+    # If the numbers differ, a dependency has ended and its notification is still to come.
     return unfinished if len(unfinished) == task.pending_dependencies else ()
 
 
 def _has_time_limit(task: Task) -> bool:
+    """Return whether a timer will end a task's wait in any case."""
     runtime = task.runtime or EMPTY_RUNTIME
     ends_at_deadline = task.deadline_ms and task.options is not None and task.options.at_deadline == "cancel"
     return bool(
@@ -110,28 +118,31 @@ def _has_time_limit(task: Task) -> bool:
 
 
 def _is_child(store: Store, task: Task) -> bool:
-    parent = None if task.lineage is None else journals.find_open(store, task.lineage.parent)
-    return parent is not None and task.id in parent.children
+    return journals.find_caller(store, task) is not None
 
 
 def _end_deadlock(store: Store, knot: Collection[WaitNode], fail_task: FailTask) -> None:
     """Fail or admit the newest task that waits to start. Prefer a child, because its workflow can handle the error."""
-    tasks = [store.tasks.records.get(node) for node in knot if not isinstance(node, tuple)]
-    queued = [task for task in tasks if task is not None and (task.state is READY or task.pending_dependencies)]
+    queued = [task for task in _list_tasks(store, knot) if task.state is READY or task.pending_dependencies]
     victim = max(queued, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
     # A task can hold only one throttle, which rules out the failure handler of a workflow that has another.
     admissible = [task for task in queued if task.state is READY and held_key_of(task) is None]
+    # A workflow that began before a deploy changed the throttles is not at fault, so it must not fail.
     if admissible and journals.find_outermost_workflow(store, victim).seq <= _find_last_change(store, knot):
         _admit(store, max(admissible, key=lambda task: (task is victim, task.seq)))
     else:
         _fail(store, victim, fail_task)
 
 
+def _list_tasks(store: Store, knot: Collection[WaitNode]) -> list[Task]:
+    """List the unfinished tasks of a knot, without its throttles and ended workflows."""
+    return [store.tasks.records[node] for node in knot if not isinstance(node, tuple) and node in store.tasks.records]
+
+
 def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
     """Return the latest `throttle_changed_seq` of the handlers in a knot, and of those that declare one of its keys."""
     keys = {node[1] for node in knot if isinstance(node, tuple)}
-    tasks = [store.tasks.records.get(node) for node in knot if not isinstance(node, tuple)]
-    names = {task.current_handler for task in tasks if task is not None}
+    names = {task.current_handler for task in _list_tasks(store, knot)}
     changes = [
         handler.throttle_changed_seq
         for handler in store.handlers.records.values()
@@ -148,6 +159,7 @@ def _admit(store: Store, task: Task) -> None:
 
 
 def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:
+    """Fail the victim of a deadlock. If it was to run its failure handler, it keeps its original error."""
     key = queue_key_of(victim) if victim.state is READY else None
     if key is None:
         message = coded("throttle.deadlock_of_dependency", handler=victim.current_handler)

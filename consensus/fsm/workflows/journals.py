@@ -33,14 +33,18 @@ def open_journal(store: Store, task: Task) -> WorkflowRecord:
     """Return the record of an unfinished task for changing it. Begin a journal if the task has no open one."""
     record = find_open(store, task.id)
     if record is None:
-        store.workflows.drop_journal(
-            task.id
-        )  # The task may have failed and have been given a result from a minority partition.
-        parent = None if task.lineage is None else find_open(store, task.lineage.parent)
-        depth = parent.depth + 1 if parent is not None and task.id in parent.children else 1
-        record = WorkflowRecord(task.id, depth)
+        # A closed journal is left if the task has failed and was then given a result from a minority partition.
+        store.workflows.drop_journal(task.id)
+        caller = find_caller(store, task)
+        record = WorkflowRecord(task.id, depth=1 if caller is None else caller.depth + 1)
     store.workflows.journals.put(record)
     return record
+
+
+def find_caller(store: Store, task: Task) -> WorkflowRecord | None:
+    """Return the record of the unfinished workflow that has called a task and awaits its outcome, if there is one."""
+    parent = None if task.lineage is None else find_open(store, task.lineage.parent)
+    return parent if parent is not None and task.id in parent.children else None
 
 
 def mark_workflow(store: Store, task: Task) -> None:
@@ -48,12 +52,9 @@ def mark_workflow(store: Store, task: Task) -> None:
     runtime = runtime_of(task)
     if runtime.workflow_role:
         return
-    runtime.workflow_role = "top_level"
-    if task.lineage is None or (parent := find_open(store, task.lineage.parent)) is None:
-        return
     # A list covers one namespace, and must show a workflow whose parent it cannot show.
-    if task.id in parent.children and task.lineage.parent_namespace == task.namespace:
-        runtime.workflow_role = "child"
+    is_local = task.lineage is not None and task.lineage.parent_namespace == task.namespace
+    runtime.workflow_role = "child" if is_local and find_caller(store, task) is not None else "top_level"
 
 
 def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int | None = None) -> None:
@@ -71,6 +72,7 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
 
 def announce(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
     """Append an event that the workflow has not written itself, so that its running attempt must be told."""
+    # A suspended workflow has no attempt. It reads the event when it continues.
     if record.waiting_for is None:
         store.output.journal_news.setdefault(record.task, record.length)
     append(store, record, event)
@@ -90,10 +92,14 @@ def read(store: Store, record: WorkflowRecord, start: int, limit_bytes: int) -> 
     return read_chunks(record, lambda number: chunks[record.task, number], start, limit_bytes)
 
 
+def read_all(store: Store, record: WorkflowRecord) -> list[JournalEntry]:
+    return read(store, record, 0, record.size_bytes)
+
+
 def read_chunks(
     record: WorkflowRecord, chunk_at: Callable[[int], JournalChunk], start: int, limit_bytes: int
 ) -> list[JournalEntry]:
-    """Like `read`, but for a journal whose chunks can be anywhere."""
+    """Like `read`, but get each chunk by its number from `chunk_at`, so that the journal can be in an archive."""
     entries: list[JournalEntry] = []
     if start >= record.length:
         return entries
@@ -145,12 +151,8 @@ def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str
 
 def find_outermost_workflow(store: Store, task: Task) -> Task:
     """Return the first unfinished workflow in the chain of calls that ends with a task, or else the task itself."""
-    while task.lineage is not None:
-        parent = store.tasks.records.get(task.lineage.parent)
-        record = store.workflows.journals.records.get(task.lineage.parent)
-        if parent is None or record is None or task.id not in record.children:
-            break
-        task = parent
+    while (caller := find_caller(store, task)) is not None and caller.task in store.tasks.records:
+        task = store.tasks.records[caller.task]
     return task
 
 

@@ -3,6 +3,8 @@
 Invariant: the record of an ended workflow says what a retry would do, so that no decision needs its archived journal.
 """
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.history import archive
@@ -10,7 +12,7 @@ from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.workflows import journals, signals, unread_signals
-from quorate.scheduling.model.journal import Called, Raised, Retried, find_failure
+from quorate.scheduling.model.journal import Called, JournalEntry, Raised, Retried, find_failure
 from quorate.scheduling.model.published import BEFORE_START
 from quorate.scheduling.model.retries import Obstacle, RetryFrom, RetryPoint, select_names
 from quorate.scheduling.model.runtime import NO_OUTLOOK, TaskRuntime
@@ -19,17 +21,23 @@ from quorate.scheduling.model.task import Task
 
 def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) -> None:
     """Note in a workflow that is ending what a retry would do, so that a preview does not read its journal."""
-    entries = journals.read(store, record, 0, record.size_bytes)
+    entries = journals.read_all(store, record)
+    raised = _describe_failure(entries)
+    repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
+    handlers = journals.list_submitted_children(entries)
+    workflows = {call: handler for call, handler in handlers.items() if call in repeated and store.is_workflow(handler)}
+    runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
+
+
+def _describe_failure(entries: Sequence[JournalEntry]) -> Raised:
+    """Return what the function has reported when it failed, or else what must be assumed about its calls."""
     failure = find_failure(entries)
     if failure is not None and isinstance(failure.event, Raised):
-        raised = failure.event
-    else:  # The function was ended from outside, so it has not reported which of its calls were undone.
-        calls = [entry.event for entry in entries if isinstance(entry.event, Called)]
-        raised = Raised(point=RetryPoint(completed=select_names([call.name for call in calls if call.can_take_effect])))
-    repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
-    children = journals.list_submitted_children(entries).items()
-    workflows = {call: name for call, name in children if call in repeated and store.is_workflow(name)}
-    runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
+        return failure.event
+    # The function was ended from outside, so it has not reported which of its calls were undone.
+    calls = [entry.event for entry in entries if isinstance(entry.event, Called)]
+    completed = select_names([call.name for call in calls if call.can_take_effect])
+    return Raised(point=RetryPoint(completed=completed))
 
 
 def find_obstacle(store: Store, task: Task) -> Obstacle:
@@ -45,6 +53,7 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
     runtime = task.runtime
     if runtime is None:
         return
+    # A journal with an obstacle cannot be continued. `plan_retry` has made sure that the operator agrees.
     starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
     runtime.held_throttle = None
     runtime.retry_outlook = NO_OUTLOOK
@@ -66,10 +75,12 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
 
 
 def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
+    """Give a retried workflow a journal without calls. It keeps its signals, unless its `old` journal is lost."""
     runtime = runtime_of(task)
     runtime.has_journal = False
     runtime.variants = runtime.variants.with_version("")
     runtime.was_retried = True
     record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
+    # The published values stay visible until the new run sets them again.
     if runtime.published:
         record.published_moments = dict.fromkeys(runtime.published, BEFORE_START)

@@ -54,7 +54,7 @@ MAX_DIVERGENCE_DELAY_MS = 30_000
 
 
 def start(store: Store, task: Task) -> WorkflowRecord:
-    """Return the record of a running workflow for changing it. The first call pins the version and the seed."""
+    """Return the record of a running workflow for changing it, and set up whatever its first attempt still lacks."""
     record = journals.open_journal(store, task)
     record.has_started = True
     hold_throttle(store, task)
@@ -63,23 +63,32 @@ def start(store: Store, task: Task) -> WorkflowRecord:
         runtime = runtime_of(task)
         runtime.position = replace(runtime.position, start_rank=task.fence)
     if not record.version:
-        store.tasks.touch(task.id)
-        runtime = runtime_of(task)
-        versions = versions_of(store.sessions.records[task.peer].info, task.handler)
-        record.version = runtime.variants.version or oldest_version(versions or (FIRST_VERSION,))
-        runtime.variants = runtime.variants.with_version(record.version)
-        store.mark_journal_started(task)
-        journals.mark_workflow(store, task)  # Its handler may have been unknown at the submission.
-        ended = store.history.tombstones.records
-        record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
-        # The sequence number tells a task from an earlier one with the same ID.
-        source = f"{task.id}/{task.seq}/{record.restarts}".encode()
-        if runtime.was_retried:  # The calls of a retry from the start need new IDs.
-            source += f"/{task.fence}".encode()
-        seed = blake2b(store.now.id_key + source, digest_size=16, person=b"workflow").digest()
-        limits = (store.bounds.journal_entries, store.bounds.journal_bytes)
-        journals.append(store, record, Started(seed, limits, store.now.level))
+        _begin_journal(store, task, record)
     return record
+
+
+def _begin_journal(store: Store, task: Task, record: WorkflowRecord) -> None:
+    """Fix what every replay must see unchanged: the handler's version, the dependencies' results and the seed."""
+    store.tasks.touch(task.id)
+    runtime = runtime_of(task)
+    versions = versions_of(store.sessions.records[task.peer].info, task.handler)
+    record.version = runtime.variants.version or oldest_version(versions or (FIRST_VERSION,))
+    runtime.variants = runtime.variants.with_version(record.version)
+    store.mark_journal_started(task)
+    journals.mark_workflow(store, task)  # Its handler may have been unknown at the submission.
+    ended = store.history.tombstones.records
+    record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
+    limits = (store.bounds.journal_entries, store.bounds.journal_bytes)
+    journals.append(store, record, Started(_derive_seed(store, task, record), limits, store.now.level))
+
+
+def _derive_seed(store: Store, task: Task, record: WorkflowRecord) -> bytes:
+    """Return the seed from which a run derives its random values and the IDs of its calls."""
+    # The sequence number tells a task from an earlier one with the same ID.
+    source = f"{task.id}/{task.seq}/{record.restarts}"
+    if runtime_of(task).was_retried:  # The calls of a retry from the start need new IDs.
+        source += f"/{task.fence}"
+    return blake2b(store.now.id_key + source.encode(), digest_size=16, person=b"workflow").digest()
 
 
 def hold_throttle(store: Store, task: Task) -> None:
@@ -92,18 +101,22 @@ def hold_throttle(store: Store, task: Task) -> None:
 
 
 def begin_attempt(store: Store, task: Task) -> None:
+    """Prepare the record of a workflow for the attempt that a claim has just started."""
     record = start(store, task)
     record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
+    # Only this attempt may continue the cached function. After it, that function would be out of date.
     record.resumed_fence = record.cached_fence
     journals.uncache(store, record)
 
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
     """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions."""
+    # An attempt that is still replaying knows less than an earlier one has reported.
     if status.seen >= record.seen:
         record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
         # A rewound workflow that fails before it has read an answered update again must not withdraw that update.
         highest = Counter(record.signals_read) | Counter(status.signals_read)
+        # A journal cannot have more names than signals, so the slice only bounds what a faulty worker reports.
         record.signals_read = dict(sorted(highest.items())[: record.signals])
         record.awaited = _find_awaited(store, record, status)
         record.undeclared_signals = status.undeclared_signals or record.undeclared_signals
@@ -112,6 +125,7 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     if advanced:
         record.timed_out, record.hold = False, ""
         end_stall(store, task)
+        # A step that is still running may be the one that has crashed the earlier attempts.
         if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
@@ -146,20 +160,27 @@ def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) 
 
 def append_record(store: Store, record: WorkflowRecord, event: Record) -> None:
     """Append what a workflow has written, and settle the update that this answers, if any."""
-    update = updates.find_at(store, record, event.position) if isinstance(event, SignalSkipped | Replied) else None
-    number, key = (0, "") if update is None else (update.number, update.key)
-    if isinstance(event, SignalSkipped):
-        updates.settle(store, number, "rejected", event.problem)
-    elif isinstance(event, Replied):
-        if event.rejection is None:
-            updates.settle(store, number, "replied", result=event.result or b"null")
-        else:
-            updates.settle(store, number, "rejected", event.rejection)
-        event = replace(event, result=None, update_key=key)
+    if isinstance(event, Replied):
+        event = _settle_reply(store, record, event)
+    elif isinstance(event, SignalSkipped) and (update := updates.find_at(store, record, event.position)) is not None:
+        updates.settle(store, update.number, "rejected", event.problem)
     journals.append(store, record, event)
 
 
+def _settle_reply(store: Store, record: WorkflowRecord, reply: Replied) -> Replied:
+    """Archive the reply to an update, and return its journal entry, which names the update instead of the result."""
+    update = updates.find_at(store, record, reply.position)
+    if update is None:
+        return replace(reply, result=None, update_key="")
+    if reply.rejection is None:
+        updates.settle(store, update.number, "replied", result=reply.result or b"null")
+    else:
+        updates.settle(store, update.number, "rejected", reply.rejection)
+    return replace(reply, result=None, update_key=update.key)
+
+
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
+    """Append the records that a workflow has sent together with its result."""
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.journals.touch(task.id)
         for event in write.records:
@@ -168,65 +189,97 @@ def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
 
 
 def suspend(store: Store, task: Task, outcome: Suspend) -> None:
+    """End the attempt of a workflow that waits for an event or a timer, or that needs an operator."""
     if outcome.hold in RETRIED_HOLDS:
         stall(store, task, outcome.hold, outcome.reason)
         return
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
     transitions.stop(store, task)
-    if task.runtime is not None:
-        task.runtime.group_size = 0
-    is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= store.scheduling_ms
-    if outcome.wake_at_ms and journals.read(store, record, record.length - 1, 1)[0].at_ms >= (
-        store.scheduling_ms + CLOCK_RESET_MS
-    ):
+    runtime_of(task).group_size = 0  # The attempt has ended normally, so it is no longer suspected of blocking workers.
+    if outcome.wake_at_ms and _is_ahead_of_clock(store, record):
         journals.append(store, record, Tick())  # The workflow must learn of the setback to correct its timers.
-    if outcome.hold and not record.is_cancellation_new:
-        task.state, task.reason, record.hold = State.HELD, outcome.hold, outcome.hold
-    elif outcome.hold or is_due or record.length > outcome.status.seen:
-        task.state = State.READY
-    elif outcome.wake_at_ms is None and not record.children and signals.is_full(store, record, is_awaited=True):
-        task.state, task.reason, record.hold = State.HELD, "journal_full", "journal_full"  # No signal could wake it.
-    elif outcome.wake_at_ms is None:
-        task.state, record.awaited_children = State.BLOCKED, outcome.awaited_children
-        store.throttle_index.suspect(task.id)
-    else:
-        # Like a delay, a timer counts real time, so that a change of the clocks does not strand the workflow.
-        delay_ms = outcome.wake_at_ms - store.scheduling_ms
-        task.state, task.due_ms, task.due_by_age = State.SCHEDULED, min(store.age + delay_ms, MAX_MS), True
+    _set_waiting_state(store, task, record, outcome)
     record.waiting_for = outcome.reason
-    record.cached_fence = task.fence if outcome.is_cached and task.state is not State.HELD else 0
-    record.cached_on = (task.peer, task.incarnation) if record.cached_fence else None
+    if outcome.is_cached and task.state is not State.HELD:
+        record.cached_fence = task.fence
+        record.cached_on = (task.peer, task.incarnation)
+    else:
+        record.cached_fence = 0
+        record.cached_on = None
     transitions.end_attempt(store, task, "suspended", outcome.reason)
 
 
+def _is_ahead_of_clock(store: Store, record: WorkflowRecord) -> bool:
+    """Return whether the clocks were set back far since the last entry of a journal."""
+    (last,) = journals.read(store, record, record.length - 1, 1)
+    return last.at_ms >= store.scheduling_ms + CLOCK_RESET_MS
+
+
+def _set_waiting_state(store: Store, task: Task, record: WorkflowRecord, outcome: Suspend) -> None:
+    """Choose the state of a workflow that suspends."""
+    is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= store.scheduling_ms
+    has_unseen_entries = record.length > outcome.status.seen
+    if outcome.hold and record.is_cancellation_new:
+        task.state = State.READY  # The cancellation would have ended the hold if it had arrived a moment later.
+    elif outcome.hold:
+        _hold(task, record, outcome.hold)
+    elif is_due or has_unseen_entries:
+        task.state = State.READY
+    elif outcome.wake_at_ms is not None:
+        # Like a delay, a timer counts real time, so that a change of the clocks does not strand the workflow.
+        delay_ms = outcome.wake_at_ms - store.scheduling_ms
+        transitions.mark_delayed(task, min(store.age + delay_ms, MAX_MS))
+    elif not record.children and signals.is_full(store, record, is_awaited=True):
+        _hold(task, record, "journal_full")  # Only a signal could wake it, and every signal would be rejected.
+    else:
+        task.state = State.BLOCKED
+        record.awaited_children = outcome.awaited_children
+        store.throttle_index.suspect(task.id)
+
+
+def _hold(task: Task, record: WorkflowRecord, hold: Hold) -> None:
+    task.state = State.HELD
+    task.reason = hold
+    record.hold = hold
+
+
 def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
-    """Try a workflow or its child again later, or hold it if its attempts have ended like this for too long."""
+    """Try a workflow or its child again later, or hold it if its attempts have ended like this for too long.
+
+    A task stalls if its code no longer matches its journal, for example. During a rolling deploy, a later attempt may
+    well reach a peer with the right code.
+    """
     transitions.stop(store, task)
     runtime = runtime_of(task)
     if runtime.stalled_age is None:
         runtime.stalled_age = store.age
-    waited_ms = store.age - runtime.stalled_age
-    task.state, task.reason = State.HELD, hold
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.journals.touch(task.id)
-        record.waiting_for, record.hold = reason, hold
+        record.waiting_for = reason
+        record.hold = hold
+    task.reason = hold
+    waited_ms = store.age - runtime.stalled_age
     if waited_ms < DIVERGENCE_PATIENCE_MS:
+        # Waiting for as long as the stall has lasted doubles the delay each time.
         delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
-        task.state, task.due_ms, task.due_by_age = State.SCHEDULED, store.age + delay_ms, True
+        transitions.mark_delayed(task, store.age + delay_ms)
+    else:
+        task.state = State.HELD
     transitions.end_attempt(store, task, "suspended", reason)
-    if not waited_ms or task.state is State.HELD:
+    is_first_stall = waited_ms == 0
+    if is_first_stall or task.state is State.HELD:
         _wake_parent(store, task)
 
 
 def _wake_parent(store: Store, child: Task) -> None:
     """Replay the workflow that waits for a stalled child. The same deploy has probably made it diverge too."""
-    record = None if child.lineage is None else journals.find_open(store, child.lineage.parent)
-    if record is None or record.hold or record.waiting_for is None or child.id not in record.children:
+    record = journals.find_caller(store, child)
+    if record is None or record.hold or record.waiting_for is None:
         return
     parent = store.tasks.records[record.task]
     if parent.state in (State.BLOCKED, State.SCHEDULED):
-        journals.uncache(store, record)
+        journals.uncache(store, record)  # Only a replay can reveal the divergence.
         transitions.make_ready(store, parent)
 
 
@@ -245,8 +298,10 @@ def end_stall(store: Store, task: Task) -> None:
 
 
 def restart(store: Store, task: Task, outcome: Restart) -> None:
+    """Give a workflow new arguments and a new journal, and make it ready. Its unread signals and children stay."""
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
+    # Unlike the highest counts, these do not include what the workflow had read only before a retry.
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
     record.restarts += 1
@@ -258,26 +313,30 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     store.replace_arguments(task, outcome.args)
     task.has_recorded_arguments = True
     task.state = State.READY
+    # Without its rank, a workflow that restarts forever does not keep its place ahead of all later ones.
     runtime = runtime_of(task)
     runtime.position = replace(runtime.position, start_rank=0)
     transitions.end_attempt(store, task, "restarted", "")
 
 
 def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) -> bool:
-    """Continue a workflow whose attempt failed with an error that its function did not raise, or return False."""
+    """Continue a workflow whose attempt has failed with an error that its function did not raise.
+
+    Return False if the workflow cannot continue, so that the caller must treat the error as a failure.
+    """
     store.workflows.journals.touch(task.id)
     store.tasks.touch(task.id)
-    if error.type == TIMEOUT_ERROR_TYPE and not record.timed_out:
+    if error.type == TIMEOUT_ERROR_TYPE and not record.timed_out:  # A second timeout without progress is a failure.
         record.timed_out = True
         journals.append(store, record, TimedOut(error.traceback))
         transitions.requeue(store, task, "suspended", coded("attempt.timed_out"))
-    elif error.type == "ProcessDied":
+    elif error.type == "ProcessDied":  # The loss of a worker counts like that of a peer.
         task.peer_failures += 1
         if task.peer_failures < store.bounds.poison_limit:
             transitions.requeue(store, task, "handed_back", error.message)
         else:
             transitions.quarantine(store, task, error.message)
-    elif error.type == "UnknownHandler" and record.seen:
+    elif error.type == "UnknownHandler" and record.seen:  # The workflow has run before, so a deploy has removed it.
         stall(store, task, DIVERGED, error.message[:TEXT_MAX])
     else:
         return False
@@ -287,6 +346,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
 def request_cancellation(store: Store, task: Task, reason: str, error: TaskError | None = None) -> bool:
     """Ask a started workflow to clean up and end, with `error` if that is given. Return False for any other task."""
     record = journals.find_open(store, task.id)
+    # A restart clears the version, although the workflow has started.
     if record is None or not (record.version or record.restarts) or task.runtime is None:
         return False
     if record.cancellation is not None:

@@ -28,13 +28,19 @@ def hand_over_unread(store: Store, task: Task, state: State) -> None:
 
 
 def deliver_handover(store: Store, handover: unread_signals.Handover | None) -> None:
+    """Append the signals that one run has passed on to the journal of the run that receives them."""
     if handover is not None:
         for signal in handover.signals:
             journals.deliver(store, handover.receiver, signal)
 
 
 def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
+    """Deliver a signal or an update to an unfinished workflow.
+
+    If a descendant of the workflow has sent it, `child` is the workflow's call that leads to the sender.
+    """
     key = command.update_key
+    # This is an update, which its caller may repeat until it has the reply.
     if key:
         if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
             return
@@ -43,6 +49,7 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
     record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
     if task.is_in_failure_handler:
         raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
+    # A handler that no peer has declared yet may turn out to be a workflow.
     if record is None and declared is not None and not declared.is_workflow:
         raise Rejection("not_a_workflow", task=task.id, handler=task.handler)
     if record is not None and is_full(store, record, is_awaited=command.name in record.awaited):
@@ -91,6 +98,7 @@ def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int
 
 
 def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
+    """Deliver the signal of a submission to `task`, together with the request with which it can start a next run."""
     signal, update = request.signal, 0
     assert signal is not None
     assert request.options is not None
@@ -107,13 +115,14 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
 
 
 def _deliver_signal(store: Store, task: Task, signal: Signalled) -> None:
+    """Append a signal to a workflow's journal, which is opened if the workflow has not started yet."""
     record = journals.open_journal(store, task)
     record.awaited = tuple([name for name in record.awaited if name != signal.name])
     journals.deliver(store, record, signal)
 
 
 def is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
-    """Return whether a journal rejects a signal. Unread signals must not lock out the one that is awaited."""
-    return journals.used_fraction(store, record, with_signals=True) >= (
-        2 if is_awaited and record.unread_signals else 1
-    )
+    """Return whether a journal rejects a signal. `is_awaited` says whether the workflow waits for that signal."""
+    # Unread signals with other names must not lock out the one that is awaited, so that one gets twice the room.
+    max_fraction = 2 if is_awaited and record.unread_signals else 1
+    return journals.used_fraction(store, record, with_signals=True) >= max_fraction

@@ -1,11 +1,13 @@
 """What becomes of the unread signals of a workflow that restarts or ends.
 
-A run *inherits* the signals for which it was started.
+A *signal with start* has a submission with it, so it can start a *next run* if its receiver ends without reading it.
+The next run *inherits* those signals. If it passed them on again without reading any, a faulty workflow would start new
+runs forever. It therefore *drops* them: they go no further, and wait in a failed run for a manual retry.
 
 Invariants:
-- The unread signals that were sent with start go to the next run, in order and in the log entry that ends the workflow.
+- The unread signals with start go to the next run, in order and in the log entry that ends the workflow.
 - A run that has read no signal with start causes no further run for those that it has inherited. Each further run thus
-  uses up at least one signal, so the runs end when the senders stop. Those signals are *dropped*.
+  uses up at least one signal, so the runs end when the senders stop.
 - Dropped signals stay in the journal of a failed run, whose retry reads them. If the run that ends has not failed, they
   go to a run that fails at once. Only a forced cancellation discards inherited signals.
 - A manual retry reads no signal that was passed on, and no update whose caller was told that it is unread.
@@ -13,7 +15,7 @@ Invariants:
 
 import math
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -53,22 +55,40 @@ class Handover(NamedTuple):
     signals: list[Signalled]
 
 
+class SortedSignals(NamedTuple):
+    """The unread signals of a workflow that ends, by position. A plain signal is in no group, and just stays."""
+
+    passed: dict[int, Signalled]
+    """The signals and updates with start that go to the next run."""
+    refused: dict[int, Signalled]
+    """The other updates, whose callers are told that they are unread."""
+    dropped: dict[int, Signalled]
+    """The inherited signals that go no further."""
+
+
 def _by_arrival(item: tuple[int, Signalled]) -> tuple[float, int]:
+    """Sort the signals from the backlog first. They are the oldest, however late they have entered the journal."""
     position, signal = item
     return signal.backlog_number or math.inf, position
 
 
 def read_signals(store: Store, record: WorkflowRecord) -> JournalSignals:
-    entries = journals.read(store, record, 0, record.size_bytes) if record.signals else []
+    """Decode a journal, and divide its signals into those that the workflow has read and the others."""
+    entries = journals.read_all(store, record) if record.signals else []
     withdrawals = [entry.event for entry in entries if isinstance(entry.event, SignalsWithdrawn)]
     withdrawn = {position for withdrawal in withdrawals for position in withdrawal.positions}
     signals = [(position, entry.event) for position, entry in enumerate(entries) if isinstance(entry.event, Signalled)]
-    found, counts = JournalSignals(entries, {}, {}), Counter[str]()
+    found = JournalSignals(entries, read={}, unread={})
+    # A workflow reads the signals of each name in their order of arrival, and reports only how many it has read.
+    counts = Counter[str]()
     for position, signal in sorted(signals, key=_by_arrival):
-        if position not in withdrawn:
-            counts[signal.name] += 1
-            is_read = counts[signal.name] <= record.signals_read.get(signal.name, 0)
-            (found.read if is_read else found.unread)[position] = signal
+        if position in withdrawn:
+            continue
+        counts[signal.name] += 1
+        if counts[signal.name] <= record.signals_read.get(signal.name, 0):
+            found.read[position] = signal
+        else:
+            found.unread[position] = signal
     return found
 
 
@@ -83,6 +103,7 @@ def begin_again(store: Store, record: WorkflowRecord) -> WorkflowRecord:
         if signal.child in calls:
             continue  # The call that replaces this child sends the signal again.
         journals.append(store, fresh, replace(signal, backlog_number=0))
+        # The signal still counts as read, so that it does not go to a next run if the retry fails before reading it.
         if position in found.read:
             fresh.signals_read[signal.name] = fresh.signals_read.get(signal.name, 0) + 1
     return fresh
@@ -108,6 +129,7 @@ def decide_inherited(store: Store, task: Task, fate: InheritedFate) -> None:
 
 
 def _note_progress(record: WorkflowRecord, found: JournalSignals) -> None:
+    """Let a run that has read a signal with start pass on the rest, because the chain of runs is advancing."""
     if record.inherited_fate == "drop" and any(signal.start for signal in found.read.values()):
         record.inherited_fate = "pass_on"
 
@@ -120,6 +142,7 @@ def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
     """
     found = read_signals(store, record)
     _note_progress(record, found)
+    # An update that was read but not answered can no longer get a reply.
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", "restarted")
     cancelled_at, kept = _carry_cancellation(store, record)
@@ -129,35 +152,37 @@ def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
         else:
             kept.append(found.entries[position])
     journals.replace_entries(store, record, kept)
+    # The next attempt pins the current version again.
     record.version = ""
     backlogs.load_page(store, record)
 
 
 def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list[JournalEntry]]:
     """Return the position of a pending cancellation and its entry for the next journal, or else the journal's end."""
-    entries = [] if record.cancellation is None else journals.read(store, record, 0, record.size_bytes)
-    for position, entry in reversed(list(enumerate(entries))):
-        if isinstance(request := entry.event, CancelRequested):
-            return position, [replace(entry, event=replace(request, restarts=request.restarts + 1))]
+    if record.cancellation is not None:
+        for position, entry in reversed(list(enumerate(journals.read_all(store, record)))):
+            if isinstance(entry.event, CancelRequested):
+                carried = replace(entry.event, restarts=entry.event.restarts + 1)
+                return position, [replace(entry, event=carried)]
     return record.length, []
 
 
 def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
-    """Settle the updates of a workflow that is ending, and pass its unread signals with start to the next run."""
+    """Settle the updates of a workflow that ends in `state`, and pass its unread signals with start to the next run."""
     store.workflows.journals.touch(task.id)
     runtime = runtime_of(task)
-    if (
-        state is not State.FAILED
-        and not record.unread_signals
-        and not store.workflows.update_index.pending.get(task.id)
-    ):
+    has_updates = task.id in store.workflows.update_index.pending
+    if state is not State.FAILED and not record.unread_signals and not has_updates:
         # This is the usual end, whose caller should not wait until a long journal has been decoded.
         record.inherited_fate = "pass_on"
         runtime.summary = replace(runtime.summary, dropped_signals=0)
         return None
+
     found = read_signals(store, record)
     _note_progress(record, found)
-    receiver, is_discarding = find_receiver(store, task, task.id), record.inherited_fate == "discard"
+    receiver = find_receiver(store, task, task.id)
+    is_discarding = record.inherited_fate == "discard"
+    # A receiver that already exists may have the inherited signals, because that starts no further run.
     drops_inherited = is_discarding or (record.inherited_fate == "drop" and receiver is None)
     dropped_until = record.inherited_until if drops_inherited else 0
     record.inherited_fate = "pass_on"  # After a manual retry, the dropped signals get another chance.
@@ -165,30 +190,26 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
         _keep_in_journal(store, record, dropped_until)
         found = read_signals(store, record)
 
-    passed = {
-        at: each for at, each in found.unread.items() if each.start and not 0 < each.backlog_number <= dropped_until
-    }
-    refused = [at for at, each in found.unread.items() if each.update and at not in passed]
-    dropped = {at: each for at, each in found.unread.items() if each.start and not each.update and at not in passed}
-    must_fail = bool(dropped) and not is_discarding and state is not State.FAILED
-    if must_fail:
+    passed, refused, dropped = _sort_unread(found, dropped_until)
+    # Only a failed run can be retried. If this one has not failed, a next run takes the dropped signals and fails.
+    next_must_fail = bool(dropped) and not is_discarding and state is not State.FAILED
+    if next_must_fail:
         passed = dropped | passed
     else:
         runtime.summary = replace(runtime.summary, dropped_signals=len(dropped))
-
-    if not _list_noticed(found).isdisjoint(map(str, [*passed, *refused])):
+    if _has_noticed_any(found, [*passed, *refused]):
         runtime.note_obstacle("signal_withdrawn")
-
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", str(state))
-    for position in refused:
-        updates.settle(store, found.unread[position].update, "unread", str(state))
+    for signal in refused.values():
+        updates.settle(store, signal.update, "unread", str(state))
     for position, signal in passed.items():
         backlogs.add(store, record, found.entries[position].at_ms, signal)
+
     handover = None
     if record.backlog_signals:
         if receiver is None:
-            next_run = _create_next_run(store, task, record, dropped_until if must_fail else None)
+            next_run = _create_next_run(store, task, record, dropped_until if next_must_fail else None)
         else:
             next_run = journals.open_journal(store, store.tasks.records[receiver])
         runtime.summary = replace(runtime.summary, next_run=next_run.task)
@@ -198,23 +219,49 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     return handover
 
 
+def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:
+    """Decide what becomes of each unread signal. Those up to the backlog number `dropped_until` go no further."""
+    groups = SortedSignals(passed={}, refused={}, dropped={})
+    for position, signal in found.unread.items():
+        is_dropped = 0 < signal.backlog_number <= dropped_until
+        if signal.start and not is_dropped:
+            groups.passed[position] = signal
+        elif signal.update:
+            groups.refused[position] = signal
+        elif signal.start:
+            groups.dropped[position] = signal
+    return groups
+
+
 def _keep_in_journal(store: Store, record: WorkflowRecord, dropped_until: int) -> None:
     """Move the signals that will not be passed on from the backlog to the journal, where a retry finds them."""
     dropped = takewhile(lambda number: number <= dropped_until, backlogs.list_numbers(store, record))
-    for number in sorted({*dropped, *store.workflows.backlog_index.without_start.get(record.backlog, ())}):
+    without_start = store.workflows.backlog_index.without_start.get(record.backlog, ())
+    for number in sorted({*dropped, *without_start}):
         backlogs.move_to_journal(store, record, number)
 
 
 def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_until: int | None) -> WorkflowRecord:
-    """Queue the request of the oldest signal. With `dropped_until`, the run fails at once and keeps those signals."""
+    """Open the journal of a new run, and queue its task, which uses the submission of the oldest unread signal.
+
+    With `dropped_until`, the run fails at once, and keeps the signals up to that backlog number for a retry.
+    """
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
     run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
-    store.next_runs.append(NextRun(replace(request, id=run), types_digest, "" if dropped_until is None else task.id))
-    store.workflows.journals.put(WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets))
-    return store.workflows.journals.records[run]
+    dropped_by = "" if dropped_until is None else task.id
+    store.next_runs.append(NextRun(replace(request, id=run), types_digest, dropped_by))
+    # Backlog numbers come from the counter of tickets, so its current value covers the whole backlog.
+    next_run = WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets)
+    store.workflows.journals.put(next_run)
+    return next_run
 
 
 def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> Handover | None:
+    """Give the backlog and the pending updates of a workflow to the next run.
+
+    A run with an empty journal takes over the backlog as a whole. Any other has received signals of its own, so these
+    are returned for the caller to append after them.
+    """
     for update in list(store.workflows.update_index.pending.get(record.task, ())):
         updates.move(store, update, next_run.task)
     if not next_run.length:
@@ -234,7 +281,7 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handov
         return None
     found = read_signals(store, record)
     dropped = {position: signal for position, signal in found.unread.items() if signal.start}
-    if not _list_noticed(found).isdisjoint(map(str, dropped)):
+    if _has_noticed_any(found, dropped):
         return None
     _withdraw(store, record, found, SignalsWithdrawn(tuple(dropped), receiver))
     signals = [replace(signal, backlog_number=0) for signal in dropped.values()]
@@ -242,18 +289,25 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handov
 
 
 def _list_noticed(found: JournalSignals) -> set[str]:
-    """List the positions of the signals that the code has seen, if only in a race. A replay needs them."""
+    """List the positions, as text, of the signals that the code has seen, if only in a race. A replay needs them."""
     observations = [entry.event for entry in found.entries if isinstance(entry.event, Observed)]
     return {observed.name for observed in observations if observed.kind == "signal"}
 
 
+def _has_noticed_any(found: JournalSignals, positions: Iterable[int]) -> bool:
+    """Return whether the code has seen one of some signals, so that a replay without them could take another path."""
+    return not _list_noticed(found).isdisjoint(map(str, positions))
+
+
 def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withdrawal: SignalsWithdrawn) -> None:
+    """Record in a journal that a retry must not read some of its signals."""
     if not withdrawal.positions:
         return
     if withdrawal.next_run:
-        seen = _list_noticed(found)
-        copies = withdrawal.positions[backlogs.FIRST_PAGE_SIGNALS :]
-        _erase_values(store, record, {position for position in copies if str(position) not in seen})
+        # Each run of a long chain would otherwise keep a copy of every value that it has passed on.
+        noticed = _list_noticed(found)
+        surplus = withdrawal.positions[backlogs.FIRST_PAGE_SIGNALS :]
+        _erase_values(store, record, {position for position in surplus if str(position) not in noticed})
         record.signals_passed_on += len(withdrawal.positions)
     journals.append(store, record, withdrawal)
 
@@ -262,10 +316,11 @@ def _erase_values(store: Store, record: WorkflowRecord, positions: Collection[in
     """Shrink the entries of signals that another run has now. They cannot be removed, because positions must last."""
     if not positions:
         return
-    entries, passed_on = journals.read(store, record, 0, record.size_bytes), record.signals_passed_on
+    entries, passed_on = journals.read_all(store, record), record.signals_passed_on
     for position in positions:
         entry = entries[position]
         assert isinstance(entry.event, Signalled)
         entries[position] = JournalEntry(entry.at_ms, replace(entry.event, value=b"null", start=b""))
     journals.replace_entries(store, record, entries)
+    # Replacing the entries has reset this count.
     record.signals_passed_on = passed_on

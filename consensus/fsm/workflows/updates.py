@@ -22,6 +22,7 @@ from quorate.scheduling.model.task import Task, TaskId
 
 
 def find_pending(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
+    """Return the unanswered update with an idempotency key that a workflow has received or has now."""
     numbers = store.workflows.update_index.by_key.get((task, key))
     return store.workflows.updates.records[numbers[0]] if numbers else None
 
@@ -65,6 +66,7 @@ def create(store: Store, task: Task, key: str, name: str, value: bytes, *, submi
 
 
 def move(store: Store, number: int, run: TaskId) -> None:
+    """Give a pending update to the next run. Its caller can still find it under the run that has received it."""
     update = store.workflows.updates.records.get(number)
     if update is not None:
         with store.workflows.updates.edit(update):
@@ -78,6 +80,7 @@ def settle(store: Store, number: int, state: UpdateState, detail: str = "", resu
     update = replace(store.workflows.updates.drop(number), state=state, detail=detail, result=result)
     store.output.settled_updates.append(number)
     data, blobs = pack(update), find_blobs(result)
+    # The caller may ask either the run that has received the update or the one that had it last.
     for run in dict.fromkeys((update.first_run, update.run)):
         archive.put(store, name_update(run, update.key), update.namespace, update.run, data, blobs=blobs)
     if update.submission_digest is not None:
@@ -87,5 +90,6 @@ def settle(store: Store, number: int, state: UpdateState, detail: str = "", resu
 def _renew_submission_key(store: Store, update: UpdateRecord, digest: bytes) -> None:
     """Let the key of an update with start last as long as the outcome, however long the update was pending."""
     name = name_submission(update.namespace, update.key)
+    # A recent record of the key lasts about as long as a new one would.
     if archive.find_recent(store, name) is None:
         archive.put(store, name, update.namespace, update.run, pack(KeyRecord(digest, [update.first_run])))

@@ -83,7 +83,7 @@ def keep_locks_of_expired_sessions(patch: Patcher) -> None:
     def keep(store: Store, number: int) -> None:
         store.leases.orphaned_requests.remove(number)
 
-    replace_job(patch, "lock_index.orphans.head", step=keep)
+    replace_job(patch, "leases.orphaned_requests.head", step=keep)
 
 
 def ignore_lock_capacity(patch: Patcher) -> None:

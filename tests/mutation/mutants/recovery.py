@@ -7,8 +7,8 @@ from quorate.consensus.admin.supersession import SupersessionDetector
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import recovery
 from quorate.consensus.fsm.coordination import sessions
-from quorate.consensus.fsm.store import workflows
 from quorate.consensus.fsm.store.store import Store
+from quorate.consensus.fsm.workflows import runs
 from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId
@@ -49,7 +49,7 @@ def repeat_published_versions(patch: Patcher) -> None:
     def next_version(_store: Store, values: Mapping[str, VersionedValue]) -> int:
         return 1 + max([each.version for each in values.values()], default=0)
 
-    for module in (recovery, workflows):
+    for module in (recovery, runs):
         patch.setattr(module, "next_published_version", next_version)
 
 
