@@ -57,6 +57,7 @@ def decode_entry(data: bytes) -> tuple[DecodedEntry | RecoveryEntry, list[Comman
 
 def decode_envelope(data: bytes) -> DecodedEntry | RecoveryEntry:
     """Decode a log entry without its commands, or raise `UndecodableError`."""
+    # The two kinds of entry have no tag. Nearly all are batches, so an error describes the entry as one.
     try:
         return _decode_batch(data)
     except DECODE_ERRORS as error:
@@ -79,6 +80,7 @@ def decode_command(data: bytes) -> Command:
 
 
 def _check_wrapped(wrapper: IdempotentCommand) -> None:
+    """Decode the command inside an `IdempotentCommand`. It must not be another, so that the depth is bounded."""
     command = _decode_command(wrapper.command)
     if isinstance(command, IdempotentCommand):
         raise UndecodableError("an idempotent command contains another one")
@@ -87,6 +89,7 @@ def _check_wrapped(wrapper: IdempotentCommand) -> None:
 
 
 def _check_tasks(records: Iterable[bytes]) -> None:
+    """Raise an error unless each task record that is not empty can be decoded."""
     for record in records:
         if record:
             unpack_task(record)

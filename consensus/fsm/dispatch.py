@@ -55,6 +55,7 @@ from quorate.conversion.plain import has_marker
 
 
 def set_limits(store: Store, command: SetLimits) -> None:
+    """Replace the cluster-wide limits, and expire the rows of the history that no longer fit."""
     retention.record_floor(store)
     store.limits.put(command.limits)
     store.bounds = command.limits
@@ -63,32 +64,41 @@ def set_limits(store: Store, command: SetLimits) -> None:
 
 
 def apply_op(store: Store, op: Op, command: Command) -> Applied:
-    """Apply the decoded command of an operation."""
+    """Apply the decoded command of an operation, and return its result or its rejection."""
     if store.peer_failures.losses.records:
         leases.record_peer_activity(store, op.peer, op.incarnation)
     try:
-        if not has_marker(op.command, REFERENCE_MARKER):
-            return _apply(store, command)
-        used = blobs.blobs_in(command)
-        blobs.check_registered(store, used)
-        result = _apply(store, command)
+        if has_marker(op.command, REFERENCE_MARKER):
+            return _apply_with_blobs(store, command)
+        return _apply(store, command)
     except Rejection as rejection:
         return rejection.outcome
+
+
+def _apply_with_blobs(store: Store, command: Command) -> Done:
+    """Apply a command that may refer to blobs, unless one of them is not registered."""
+    used = blobs.blobs_in(command)
+    blobs.check_registered(store, used)
+    result = _apply(store, command)
     blobs.use_uploads(store, used)
     return result
 
 
 def raise_level(store: Store, command: RaiseLevel) -> Done:
+    """Raise the cluster's feature level, which never falls, and return the level that it now has."""
     store.now.level = max(store.now.level, command.to)
     return Done([str(store.now.level)])
 
 
 def start_erasure(store: Store, _command: commands.StartErasure) -> None:
-    store.now.erasure_index, store.now.erased_disks = store.now.index, {}
+    """Ask every peer to delete from its disk what was purged before this log entry."""
+    store.now.erasure_index = store.now.index
+    store.now.erased_disks = {}
     blobs.hasten_uploads(store)
 
 
 def report_erasure(store: Store, command: commands.ReportErasure) -> None:
+    """Record that a peer has completed the latest erasure, and forget the peers that have left the cluster."""
     if command.index and command.index == store.now.erasure_index:
         disks = store.now.erased_disks | {command.peer: command.disk}
         store.now.erased_disks = {peer: disk for peer, disk in sorted(disks.items()) if peer in command.members}
@@ -101,6 +111,7 @@ CHANGES_OWNERS = frozenset({commands.ActivateShard, commands.RecordOwners})
 
 
 def _apply(store: Store, command: Command) -> Done:
+    """Apply a command with its function from `APPLY`, or raise `Rejection`."""
     kind = type(command)
     if kind not in ROUTINE:
         store.is_routine = False

@@ -60,20 +60,22 @@ class Housekeeper:
 
     def run(self, spent: int) -> None:
         """Run the housekeeping jobs that are due. `spent` is the number of steps that expiring sessions has used."""
-        store, timers = self._store, self._store.timers
-        is_quiet = store.now.elapsed < timers.quiet_until
+        store = self._store
+        is_quiet = store.now.elapsed < store.timers.quiet_until
         if is_quiet and not any(self._untracked):
             return
-        left = max(0, BUDGET - spent)
-        for job, queue in compress(self._jobs, self._queues):
+        steps_left = max(0, BUDGET - spent)
+        for job, queue in compress(self._jobs, self._queues):  # This skips the jobs whose queues are empty.
             now = store.scheduling_ms if job.by_wall else store.now.elapsed
-            while left and queue and (due := job.due(store, queue[0])) is not None and due <= now:
-                left -= job.step(store, queue[0]) is not False
+            while steps_left and queue and (due := job.due(store, queue[0])) is not None and due <= now:
+                if job.step(store, queue[0]) is not False:
+                    steps_left -= 1
         if not is_quiet:
-            timers.quiet_until = self._first_tracked()
+            store.timers.quiet_until = self._first_tracked()
 
     def next_due(self) -> tuple[int | None, int | None]:
         """Return when housekeeping is next due. See `StateMachine.next_due`."""
+        # The earliest time on each clock, by `Job.by_wall`.
         times: dict[bool, int] = {}
         for job, queue in compress(self._jobs, self._queues):
             if (time := (job.idle_due or job.due)(self._store, queue[0])) is not None:
@@ -92,6 +94,7 @@ class Housekeeper:
 
 
 def _now(_store: Store, _item: object) -> int:
+    """Return the due time of an item that is due as soon as it is queued."""
     return 0
 
 
@@ -106,6 +109,7 @@ def _by_age(store: Store, timer: tuple[int, ...] | int) -> int:
 
 
 def _for_task(step: Callable[[Store, Task], None]) -> Step:
+    """Adapt a function that takes a task to a queue of task timers."""
     return lambda store, timer: step(store, store.by_seq[seq_in(timer)])
 
 
@@ -120,6 +124,7 @@ def _for_timer(table: str, step: Step) -> Step:
 
 
 def _drop_from(table: str) -> Step:
+    """Return a step that deletes the record whose key ends a timer."""
     return lambda store, timer: store.tables[table].drop(timer[-1])
 
 
@@ -130,8 +135,10 @@ def _remove_recent(queue: str, due: Due, step: Step) -> Job:
 
 def _expire_history(pool: str, *, is_failure: bool) -> tuple[Job, Job]:
     """Return the jobs that release the blobs and the capacity of the expired rows in a pool of the history."""
-    blobs_due, blobs_step = partial(blobs.next_release, is_failure), partial(blobs.release, is_failure)
-    rows_due, rows_step = partial(retention.next_expiry, is_failure), partial(retention.expire, is_failure)
+    blobs_due = partial(blobs.next_release, is_failure)
+    blobs_step = partial(blobs.release, is_failure)
+    rows_due = partial(retention.next_expiry, is_failure)
+    rows_step = partial(retention.expire, is_failure)
     return (
         Job(f"blob_index.{pool}.rows.head", blobs_due, blobs_step, is_cleanup=True),
         Job(

@@ -45,16 +45,19 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable[[Store, Command], Done]) -> Done:
     """Apply a command, or return the recorded result if its idempotency key was already used."""
-    command, name = decode_command(wrapper.command), name_command(wrapper.key)
+    command = decode_command(wrapper.command)
+    name = name_command(wrapper.key)
     if (known := read_key(archive.find_recent(store, name))) is not None:
         return repeat_result(known, command)
     store.check_lookup(wrapper.lookup_index)
     digest = hash_request(command)
+    # The index is set after hashing, because it differs between the retries of one request.
     if isinstance(command, SendSignal) and command.update_key:
         command = replace(command, lookup_index=wrapper.lookup_index)
     result = apply_command(store, command)
     namespace = _find_namespace(store, command)
     _put_key(store, name, namespace, KeyRecord(digest, result.value))
+    # A repeated request must reach the same task, even if its address has since passed to another.
     if wrapper.recipient is not None:
         key, task = wrapper.recipient
         _put_key(store, name_recipient(key), namespace, KeyRecord(b"", [task]))
@@ -69,6 +72,7 @@ def repeat_result(known: KeyRecord, command: Command) -> Done:
 
 
 def hash_request(command: Command) -> bytes:
+    """Hash what the client has requested, in order to detect the reuse of its key for another request."""
     # What the proposing peer adds, such as a record of its history or a new ID, differs between retries of a request.
     if isinstance(command, RetryTask):
         command = RetryTask(command.task, choice=command.choice)

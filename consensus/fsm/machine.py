@@ -33,7 +33,7 @@ from quorate.consensus.fsm.queries.tasks import QueueQueries
 from quorate.consensus.fsm.queries.workflows import WorkflowQueries
 from quorate.consensus.fsm.reconciliation.conflicts import ReconciliationQueries, record_ended_tasks
 from quorate.consensus.fsm.records.core import PeerSession
-from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
+from quorate.consensus.fsm.records.sort_keys import SortedInts, seq_in
 from quorate.consensus.fsm.recovery import start_recovered_cluster
 from quorate.consensus.fsm.resources import blobs, breakers, join_tokens
 from quorate.consensus.fsm.resources.priority import expected_ms
@@ -75,15 +75,21 @@ class StateMachine:
         """The task defaults have not changed since this log index. It differs between peers, and is not replicated."""
         self.tasks: Mapping[TaskId, Task] = store.tasks.records
         """The unfinished tasks. Read a task again after each entry, because the object may be a copy."""
-        self.stopping, self.tombstones = store.stopping.records, store.history.tombstones.records
-        self.sessions, self.failures = store.sessions.records, store.peer_failures.reports.records
+        self.stopping = store.stopping.records
+        self.tombstones = store.history.tombstones.records
+        self.sessions = store.sessions.records
+        self.failures = store.peer_failures.reports.records
         self.handlers = store.handlers.records
         """Every handler that any peer has ever registered, by name."""
-        self.namespaces, self.pauses = store.namespaces.records, store.pauses.records
-        self.breakers, self.rollouts = store.breakers.records, store.rollouts.records
-        self.configs, self.join_tokens = store.configs.records, store.join_tokens.records
+        self.namespaces = store.namespaces.records
+        self.pauses = store.pauses.records
+        self.breakers = store.breakers.records
+        self.rollouts = store.rollouts.records
+        self.configs = store.configs.records
+        self.join_tokens = store.join_tokens.records
         self.blobs = store.blob_index
-        self.history, self.history_shares = store.history.index, store.history.shares.records
+        self.history = store.history.index
+        self.history_shares = store.history.shares.records
         self.recent_records = store.history.recent_records.records
         self.schedules = ScheduleQueries(store)
         self.kv = kv.KvQueries(store)
@@ -96,7 +102,9 @@ class StateMachine:
         router = self.router = ArgumentRouter(store)
         self.claimable = ClaimableTasks(store, router)
 
-        self.live_in, self.ready_in, self.running_in = store.live_in, store.ready_in, store.running_in
+        self.live_in = store.live_in
+        self.ready_in = store.ready_in
+        self.running_in = store.running_in
         self.held_by = store.resource_usage.on_peer
         self.recorded = self._dedup.recorded
         self.has_timeouts = self._housekeeper.has_timeouts
@@ -142,21 +150,19 @@ class StateMachine:
         batch, commands = decode_entry(entry)
         store.begin_entry()
         self._next_due = None
-        now.index, now.term = index, term
+        now.index = index
+        now.term = term
         steps = 0
         if isinstance(batch, DecodedEntry):
-            if batch.adjustments != now.adjustments:
-                self._adjust_clocks(batch.adjustments, batch.stamp)
-            now.elapsed, now.stamp = max(now.elapsed, batch.elapsed), max(now.stamp, batch.stamp)
-            if batch.first_of_term:
-                now.clients_renewed = now.elapsed
-            if not self.index:
+            self._advance_time(batch)
+            if not self.index:  # Only the first entry of a new cluster sets the level without `RaiseLevel`.
                 now.level = max(now.level, batch.initial_level)
             if batch.expiry is not None:
                 steps = leases.expire(store, batch.expiry)
             self._apply_ops(batch.ops, commands)
         else:
             start_recovered_cluster(store, batch)
+
         self._housekeeper.run(steps)
         while store.next_runs or store.throttle_index.suspects:  # Each of the two can cause work for the other.
             start_next_runs(store)
@@ -165,6 +171,7 @@ class StateMachine:
             recompute_priorities(store)
         if store.reconciliation.index.disputed:
             record_ended_tasks(store)
+
         self.claimable.update()
         store.end_entry()
         if not store.is_routine:
@@ -172,9 +179,21 @@ class StateMachine:
         self._publish()
         return store.output
 
+    def _advance_time(self, batch: DecodedEntry) -> None:
+        """Set the state's clocks from a log entry. They go back only if the leader has adjusted them."""
+        now = self._store.now
+        if batch.adjustments != now.adjustments:
+            self._adjust_clocks(batch.adjustments, batch.stamp)
+        now.elapsed = max(now.elapsed, batch.elapsed)
+        now.stamp = max(now.stamp, batch.stamp)
+        if batch.first_of_term:  # A new leader has not seen the clients' keepalives.
+            now.clients_renewed = now.elapsed
+
     def _apply_ops(self, ops: Iterable[Op], commands: Iterable[Command]) -> None:
+        """Apply each operation once, and report its result unless its proposer has already received that."""
         store = self._store
         for op, command in zip(ops, commands, strict=True):
+            # An earlier command has passed signals to a run that must exist before this one can address it.
             if store.next_runs:
                 start_next_runs(store)
             if (outcome := self._dedup.apply_once(op, command, apply_op)) is not ACKNOWLEDGED:
@@ -183,21 +202,36 @@ class StateMachine:
 
     def _publish(self) -> None:
         """Copy the counters and sizes into plain attributes, which every step of a peer reads. See `StateCounters`."""
-        store, now = self._store, self._store.now
-        self.index, self.term, self.level = now.index, now.term, now.level
-        self.elapsed, self.stamp, self.adjustments = now.elapsed, now.stamp, now.adjustments
-        self.last_seq, self.end_seq, self.lookup_floor = now.seq, now.end_seq, now.lookup_floor
-        self.id_key, self.limits = now.id_key, store.bounds
-        self.builds, self.peer_builds = now.builds, now.peer_builds
-        self.erasure_index, self.erased_disks = now.erasure_index, now.erased_disks
-        self.ready_count, self.was_routine = store.ready.count, store.is_routine
+        store = self._store
+        now = self._store.now
+        self.index = now.index
+        self.term = now.term
+        self.level = now.level
+        self.elapsed = now.elapsed
+        self.stamp = now.stamp
+        self.adjustments = now.adjustments
+        self.last_seq = now.seq
+        self.end_seq = now.end_seq
+        self.lookup_floor = now.lookup_floor
+        self.id_key = now.id_key
+        self.limits = store.bounds
+        self.builds = now.builds
+        self.peer_builds = now.peer_builds
+        self.erasure_index = now.erasure_index
+        self.erased_disks = now.erased_disks
+        self.ready_count = store.ready.count
+        self.was_routine = store.is_routine
         self.woken_count = store.ready.woken_count
-        self.live_bytes, self.tombstone_bytes = store.live_bytes, store.history.recent_bytes
-        self.kv_bytes, self.checkpoint_bytes = store.values.size_bytes, store.checkpoints.size_bytes
-        self.history_expired_early, self.failures_expired_early = now.history_expired_early, now.failures_expired_early
+        self.live_bytes = store.live_bytes
+        self.tombstone_bytes = store.history.recent_bytes
+        self.kv_bytes = store.values.size_bytes
+        self.checkpoint_bytes = store.checkpoints.size_bytes
+        self.history_expired_early = now.history_expired_early
+        self.failures_expired_early = now.failures_expired_early
         self.conflicts_expired_early = now.conflicts_expired_early
 
     def _adjust_clocks(self, new: ClockAdjustments, stamp: int) -> None:
+        """Adopt the leader's corrections for downtime and for wall clocks that were set back."""
         now = self._store.now
         old = now.adjustments
         self._store.timers.expect(0)  # The expiry of the history depends on the adjustments.
@@ -266,6 +300,7 @@ class StateMachine:
         return sorted([*tasks, *records], key=attrgetter("end_seq"))
 
     def check_blob_capacity(self, namespace: str, size_bytes: int) -> Refused | None:
+        """Return why a namespace cannot upload that many more bytes of blobs, or None if it can."""
         return rejection_of(blobs.check_capacity, self._store, namespace, size_bytes)
 
     def ready_for(self, session: PeerSession, limit: int) -> list[Task]:
@@ -274,7 +309,7 @@ class StateMachine:
         by_seq = store.by_seq
 
         def eligible_keys(keys: SortedInts) -> Iterable[int] | None:
-            is_blocked = class_blocking_reason(store, by_seq[keys.head[0] & SEQ_MASK], session)
+            is_blocked = class_blocking_reason(store, by_seq[seq_in(keys.head[0])], session)
             return None if is_blocked else self.router.runnable_keys(session, keys)
 
         return [by_seq[seq] for seq in store.ready.head(session.info.handlers, limit, eligible_keys)]
@@ -344,6 +379,7 @@ class StateMachine:
 
     def results_for(self, task: Task) -> dict[TaskId, bytes]:
         """Return the JSON results of the task's successful dependencies."""
+        # A replay must not see the result of a dependency that has succeeded only after the workflow started.
         omitted = self.workflows.failed_dependencies(task.id) if task.after else ()
         tombstones = [self.tombstones.get(dependency) for dependency in task.after if dependency not in omitted]
         return {

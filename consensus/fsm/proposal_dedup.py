@@ -44,6 +44,7 @@ class ProposalDedup:
         self._caches = {peer: ProposerCache(proposer) for peer, proposer in store.proposers.records.items()}
         self._pending: dict[str, list[tuple[int, Applied]]] = {}
         """The (operation number, result) pairs of the current log entry, by peer ID."""
+        # Rebuild the caches of a restored snapshot in log order. A key is (peer, incarnation, log index).
         for key in sorted(store.proposal_results.records, key=lambda key: key[2]):
             results = store.proposal_results.records[key].results
             cache = self._caches[key[0]]
@@ -59,33 +60,39 @@ class ProposalDedup:
 
     def apply_once(self, op: Op, command: Command, apply_op: Callable[[Store, Op, Command], Applied]) -> Applied:
         """Apply an operation if it is new, and otherwise return its cached result."""
-        peer, incarnation, number = op.peer, op.incarnation, op.number
-        cache = self._caches.get(peer)
-        session = self._store.sessions.records.get(peer)
-        if cache is None or cache.record.incarnation != incarnation or (session and session.incarnation > incarnation):
-            newest = max(cache.record.incarnation if cache else 0, session.incarnation if session else 0)
-            if incarnation < newest:
-                return reject("superseded", incarnation=incarnation, peer=peer, current=newest)
-            if cache is None and len(self._caches) >= MAX_PROPOSERS:
-                return reject("too_many_proposers", limit=MAX_PROPOSERS)
+        cache = self._caches.get(op.peer)
+        session = self._store.sessions.records.get(op.peer)
+        newest = 0 if cache is None else cache.record.incarnation
+        if session is not None and session.incarnation > newest:
+            newest = session.incarnation
+        if op.incarnation < newest:  # The results of that process are gone, so this could be a duplicate.
+            return reject("superseded", incarnation=op.incarnation, peer=op.peer, current=newest)
+        if cache is None and len(self._caches) >= MAX_PROPOSERS:
+            return reject("too_many_proposers", limit=MAX_PROPOSERS)
+        if cache is None or cache.record.incarnation != op.incarnation:
             cache = self._register(op)
-        proposer = cache.record
-        if proposer.floor < op.floor:
-            self._store.proposers.touch(peer)
-            proposer.floor = op.floor
-            while cache.batches and cache.batches[0][0] < op.floor:
-                for answered, _ in self._store.proposal_results.drop(cache.batches.popleft()[1]).results:
-                    del cache.by_number[answered]
-        known = cache.by_number.get(number)
+        if cache.record.floor < op.floor:
+            self._raise_floor(cache, op.floor)
+
+        known = cache.by_number.get(op.number)
         if known is not None:
             return known
-        if number < proposer.floor:
+        if op.number < cache.record.floor:
             return ACKNOWLEDGED
-        if number >= proposer.floor + WINDOW:
-            return reject("window", number=number, limit=WINDOW)
-        outcome = cache.by_number[number] = apply_op(self._store, op, command)
-        self._pending.setdefault(peer, []).append((number, outcome))
+        if op.number >= cache.record.floor + WINDOW:
+            return reject("window", number=op.number, limit=WINDOW)
+        outcome = cache.by_number[op.number] = apply_op(self._store, op, command)
+        self._pending.setdefault(op.peer, []).append((op.number, outcome))
         return outcome
+
+    def _raise_floor(self, cache: ProposerCache, floor: int) -> None:
+        """Discard the records whose results a peer has all received."""
+        self._store.proposers.touch(cache.record.peer)
+        cache.record.floor = floor
+        while cache.batches and cache.batches[0][0] < floor:
+            _, key = cache.batches.popleft()
+            for number, _ in self._store.proposal_results.drop(key).results:
+                del cache.by_number[number]
 
     def flush(self) -> None:
         """Store the results produced by the current log entry."""
@@ -99,8 +106,9 @@ class ProposalDedup:
     def _register(self, op: Op) -> ProposerCache:
         """Start an empty result cache for a peer that is new or has restarted."""
         self._pending.pop(op.peer, None)
-        for _, key in self._caches[op.peer].batches if op.peer in self._caches else ():
-            self._store.proposal_results.drop(key)
+        if (old := self._caches.get(op.peer)) is not None:
+            for _, key in old.batches:
+                self._store.proposal_results.drop(key)
         cache = self._caches[op.peer] = ProposerCache(ProposerRecord(op.peer, op.incarnation, op.floor))
         self._store.proposers.put(cache.record)
         return cache

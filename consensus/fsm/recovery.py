@@ -32,24 +32,29 @@ FALLBACK_JUMP = 1 << 40
 
 def token_floor(wall_ms: int) -> int:
     """Return the number above which a cluster that is recovered at the given Unix time issues its tokens."""
-    return FIRST_TOKEN + TOKENS_PER_MS * (min(max(wall_ms, EARLIEST_PLAUSIBLE_MS), LATEST_MS) - EARLIEST_PLAUSIBLE_MS)
+    plausible_ms = min(max(wall_ms, EARLIEST_PLAUSIBLE_MS), LATEST_MS)
+    return FIRST_TOKEN + TOKENS_PER_MS * (plausible_ms - EARLIEST_PLAUSIBLE_MS)
 
 
 def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
+    """Raise all tokens and versions above those that the old cluster can have issued."""
     now = store.now
     floor = token_floor(max(entry.wall_ms, wall_ms_of(now.stamp)))
-    now.fence, now.version = _jump(now.fence, floor), _jump(now.version, floor)
+    now.fence = _jump(now.fence, floor)
+    now.version = _jump(now.version, floor)
     now.recovered_index = now.index
     _raise_published_versions(store)
 
 
 def next_published_version(store: Store, values: Mapping[str, VersionedValue]) -> int:
     """Return the version for the next change to a workflow's published values."""
+    # After a recovery, a reader may know higher versions than the surviving data has.
     floor = store.now.version // TOKENS_PER_MS if store.now.recovered_index else 0
     return 1 + max([floor, *[each.version for each in values.values()]])
 
 
 def _raise_published_versions(store: Store) -> None:
+    """Give all published values a new version, so that a reader who waits for a change gets them."""
     for task in store.tasks.records.values():
         if task.runtime is None or not (values := task.runtime.published):
             continue
@@ -59,4 +64,8 @@ def _raise_published_versions(store: Store) -> None:
 
 
 def _jump(last: int, floor: int) -> int:
-    return floor if floor > last else max(last, min(last + FALLBACK_JUMP, token_floor(LATEST_MS)))
+    """Return the value at which a counter continues after a recovery."""
+    if floor > last:
+        return floor
+    # The counter is ahead of the clock. It must still jump, but not beyond the range of tokens.
+    return max(last, min(last + FALLBACK_JUMP, token_floor(LATEST_MS)))

@@ -65,20 +65,24 @@ class IncrementalSnapshot:
         slices: dict[str, list[msgspec.Raw]] = {}
         while limit_bytes > 0 and self._unwritten:
             table, saved, keys = self._unwritten[0]
-            if (key := next(keys, None)) is None:
-                self._unwritten.pop(0)[0].end_snapshot()
-            else:
-                image = saved.pop(key, None) or table.image_of(key)
-                slices.setdefault(table.name, []).append(msgspec.Raw(image))
-                limit_bytes -= len(image)
-        header, self._header = self._header, None
+            key = next(keys, None)
+            if key is None:
+                table.end_snapshot()
+                del self._unwritten[0]
+                continue
+            image = saved.pop(key, None) or table.image_of(key)  # A record that has changed since the start was saved.
+            slices.setdefault(table.name, []).append(msgspec.Raw(image))
+            limit_bytes -= len(image)
+        header = self._header
+        self._header = None
         return encode(StateChunk(header, list(slices.items()))) if slices or header else None
 
     def close(self) -> None:
         """Abort the snapshot and stop saving record copies. This has no effect after completion."""
         for table, _, _ in self._unwritten:
             table.end_snapshot()
-        self._header, self._unwritten = None, []
+        self._header = None
+        self._unwritten = []
 
     @property
     def is_open(self) -> bool:
@@ -108,6 +112,7 @@ class StoreLoader:
         self.store.ready.begin_loading()
         self.store.throttle_index.begin_loading()
         self._header: StateHeader | None = None
+        # A new store has default records here, which those of the snapshot replace.
         for table in (self.store.counters, self.store.limits):
             table.drop("")
 
@@ -127,7 +132,8 @@ class StoreLoader:
 
     def verified_store(self) -> Store:
         """Verify the record counts and hash, and return the store. Raise CorruptStateError on a mismatch."""
-        header, store = self._header, self.store
+        header = self._header
+        store = self.store
         if header is None:
             raise CorruptStateError("the snapshot has no header")
         counts = {name: len(table.records) for name, table in store.tables.items() if table.records}
@@ -135,7 +141,8 @@ class StoreLoader:
             raise CorruptStateError(f"expected {header.counts} records in the tables, got {counts}")
         if "" not in store.counters.records or "" not in store.limits.records:
             raise CorruptStateError("the snapshot lacks the counters or limits record")
-        store.now, store.bounds = store.counters.records[""], store.limits.records[""]
+        store.now = store.counters.records[""]
+        store.bounds = store.limits.records[""]
         if store.now.level > NEWEST:
             raise CorruptStateError(
                 f"the snapshot has feature level {store.now.level}, but the maximum is {NEWEST}; {NEWER}"
@@ -151,6 +158,7 @@ class StoreLoader:
         return store
 
     def _load(self, table: AnyTable, images: list[msgspec.Raw]) -> None:
+        """Decode records into a table, and add them to the indexes that the table does not maintain itself."""
         for record in map(msgspec.msgpack.Decoder(table.kind).decode, images):
             if table.key_of(record) in table.records:
                 raise CorruptStateError(f"table {table.name} has a duplicate key {table.key_of(record)!a}")
@@ -162,6 +170,7 @@ class StoreLoader:
                 refresh(self.store, record.address)
 
     def _open(self, header: StateHeader) -> None:
+        """Accept the header of the snapshot."""
         if header.version > VERSION:
             raise CorruptStateError(f"the snapshot has version {header.version}, but the maximum is {VERSION}; {NEWER}")
         if self._header is not None:

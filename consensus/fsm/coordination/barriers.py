@@ -39,12 +39,14 @@ def arrive(store: Store, command: Arrive) -> Done:
     if command.lease:
         store.leases.check_alive(command.lease)
     known = _find_arrival(store, command)
+    # A repeated arrival gets its earlier answer, unless its party was lost and can still rejoin.
     if known is not None and command.key in known.keys:
         is_rejoining = known.is_lost and store.barriers.generations.records[known.generation].state == "open"
         if not is_rejoining:
             return _replay_result(store, known, command.key)
     validate_arrival(store, command)
     current = current_generation(store, command.namespace, command.name) or _open(store, command)
+    # A barrier for one use stays passed, so that late parties go through.
     if current.state != "open":
         return result_of(current)
     _shorten_timeout(store, current, command.timeout_ms)
@@ -56,10 +58,12 @@ def arrive(store: Store, command: Arrive) -> Done:
 
 
 def result_of(record: BarrierGeneration | VoteRecord) -> Done:
+    """Build the reply to an arrival or a ballot: the number and the state of its generation or vote."""
     return Done([str(record.number), record.state], record.detail)
 
 
 def _replay_result(store: Store, known: BarrierArrival, key: str) -> Done:
+    """Answer a repeated request. Only the outcome of a party's latest arrival is still known."""
     if key == known.keys[-1]:
         return result_of(store.barriers.generations.records[known.generation])
     raise Rejection("arrival_superseded", field="party", party=known.party)
@@ -68,6 +72,7 @@ def _replay_result(store: Store, known: BarrierArrival, key: str) -> Done:
 def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
     """Reject an arrival that `arrive` would reject after `preceding` arrivals at other barriers. Change nothing."""
     check_owned(store, (command.namespace,))
+    # Only the lease of an attempt contains a dot.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) >= MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
     if len(store.barriers.arrivals.records) + preceding >= MAX_ARRIVALS:
@@ -77,11 +82,13 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
         if len(store.barriers.generations.records) + preceding >= MAX_GENERATIONS:
             raise Rejection("too_many_barriers", limit=MAX_GENERATIONS)
         return
+    # The parties of a double barrier have entered it, and have not all left yet.
     if current.entry_generation:
         inside = current.parties - current.lost - current.present
         raise Rejection("occupied", field="name", name=command.name, count=inside)
     for field in ("parties", "on_death", "style"):
-        expected, actual = getattr(current, field), getattr(command, field)
+        expected = getattr(current, field)
+        actual = getattr(command, field)
         if expected != actual:
             raise Rejection(
                 "settings_mismatch", field=field, name=command.name, setting=field, expected=expected, actual=actual
@@ -89,13 +96,16 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
 
 
 def _open(store: Store, command: Arrive) -> BarrierGeneration:
-    number, until = store.next_ticket(), store.now.elapsed + command.timeout_ms
+    """Start a generation with the settings of its first arrival."""
+    number = store.next_ticket()
+    until = store.now.elapsed + command.timeout_ms
     generation = record_from(command, BarrierGeneration, number=number, until=until, since=store.now.stamp)
     store.barriers.generations.put(generation)
     return generation
 
 
 def _shorten_timeout(store: Store, generation: BarrierGeneration, timeout_ms: int) -> None:
+    """Make a generation time out no later than `timeout_ms` from now."""
     with store.barriers.generations.edit(generation):
         generation.until = min(generation.until, store.now.elapsed + timeout_ms)
 
@@ -110,6 +120,7 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
 
 
 def _move_to_lease(store: Store, arrival: BarrierArrival, lease: str) -> None:
+    """Give an arrival to another lease, or to none."""
     previous = arrival.lease
     with store.barriers.arrivals.edit(arrival):
         arrival.lease = lease
@@ -124,7 +135,8 @@ def _add_arrival(
     if known is not None:
         keys = [*known.keys, key][-MAX_RECENT_KEYS:]
         _drop_arrival(store, known)
-    number, now = store.next_ticket(), store.now.stamp
+    number = store.next_ticket()
+    now = store.now.stamp
     store.barriers.arrivals.put(
         record_from(party, BarrierArrival, number=number, keys=keys, generation=generation.number, since=now)
     )
@@ -145,40 +157,52 @@ def depart(store: Store, command: Depart) -> Done:
     known = _find_arrival(store, command)
     if known is not None and command.key in known.keys:
         return _replay_result(store, known, command.key)
-    if known is not None and not known.is_lost:
-        entered = store.barriers.generations.records[known.generation]
-        if entered.state == "open" and not entered.entry_generation:
-            remove_party(store, known, has_withdrawn=True)  # The barrier is not complete yet.
-            return result_of(entered)
-        leaving = store.barriers.generations.records.get(entered.exit_generation or entered.number)
-        if leaving is not None and leaving.entry_generation:
-            if leaving.state == "open" and known.generation != leaving.number:
-                _shorten_timeout(store, leaving, command.timeout_ms)
-                _add_arrival(store, leaving, known, command.key, known)
-            return result_of(leaving)
-    raise Rejection("not_inside", field="party", party=command.party, name=command.name)
+    if known is None or known.is_lost:
+        raise Rejection("not_inside", field="party", party=command.party, name=command.name)
+    generations = store.barriers.generations.records
+    joined = generations[known.generation]
+    if joined.state == "open" and not joined.entry_generation:
+        remove_party(store, known, has_withdrawn=True)  # The barrier is not complete yet.
+        return result_of(joined)
+
+    # The party's arrival is in the entry phase of a double barrier or, after an earlier departure, in its exit phase.
+    leaving = generations.get(joined.exit_generation or joined.number)
+    if leaving is None or not leaving.entry_generation:
+        raise Rejection("not_inside", field="party", party=command.party, name=command.name)
+    if leaving.state == "open" and known.generation != leaving.number:
+        _shorten_timeout(store, leaving, command.timeout_ms)
+        _add_arrival(store, leaving, known, command.key, known)
+    return result_of(leaving)
 
 
 def _open_exit(store: Store, entered: BarrierGeneration) -> None:
     """Start the exit phase of a double barrier, in which the parties wait for each other before they leave."""
-    number, until = store.next_ticket(), store.now.elapsed + MAX_BARRIER_TIMEOUT_MS
+    number = store.next_ticket()
+    until = store.now.elapsed + MAX_BARRIER_TIMEOUT_MS
     leaving = replace(entered, number=number, entry_generation=entered.number, until=until, since=store.now.stamp)
-    leaving.parties, leaving.present, leaving.lost = entered.present, 0, 0
-    leaving.state, leaving.detail = "open", ""
+    leaving.parties = entered.present
+    leaving.present = 0
+    leaving.lost = 0
+    leaving.state = "open"
+    leaving.detail = ""
     entered.exit_generation = number
     store.barriers.generations.put(leaving)
 
 
 def _end(store: Store, generation: BarrierGeneration, state: GenerationState, detail: Detail = "") -> None:
+    """End a generation for all its parties. If they have entered a double barrier, start its exit phase."""
     is_entry = generation.style == "double" and not generation.entry_generation
     opens_exit = state == "passed" and is_entry and generation.present > 0
     retained_until = max(1, store.now.elapsed + generation.retention_ms)
     with store.barriers.generations.edit(generation):
-        generation.state, generation.detail = state, detail
+        generation.state = state
+        generation.detail = detail
+        # The record of an entry phase has no timer until the exit phase ends.
         generation.until = 0 if opens_exit else retained_until
     emit_outcome(store, generation, generation.present, generation.parties)
     if opens_exit:
         _open_exit(store, generation)
+    # This was an exit phase, so the retention of its entry phase begins too.
     if (entered := store.barriers.generations.records.get(generation.entry_generation)) is not None:
         with store.barriers.generations.edit(entered):
             entered.until = retained_until
@@ -212,6 +236,7 @@ def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool =
         _count(store, generation, -1, lost=1)
         return
     _drop_arrival(store, arrival)
+    # The loss matters only if the party was waiting, or if the others will wait for it to leave.
     if current is None or not (was_waiting or current.entry_generation == generation.number):
         return
     if current.on_death != "break":
@@ -234,6 +259,7 @@ def on_timer(store: Store, generation: BarrierGeneration) -> None:
 
 
 def _drop_arrival(store: Store, arrival: BarrierArrival) -> None:
+    """Delete an arrival, and also its ended session and its generation if nothing else needs them."""
     store.barriers.arrivals.drop(arrival.number)
     store.leases.drop_session_if_drained(arrival.lease)
     _drop_if_unused(store, store.barriers.generations.records[arrival.generation])
@@ -247,6 +273,7 @@ def _drop_if_unused(store: Store, generation: BarrierGeneration) -> None:
 
 
 def _find_arrival(store: Store, command: Arrive | Depart) -> BarrierArrival | None:
+    """Return the latest arrival of the party that a command names, if it has one."""
     address = ("barrier", command.namespace, command.name)
     return store.barriers.arrivals.records.get(store.barriers.index.parties.get((address, command.party), 0))
 

@@ -51,7 +51,8 @@ BREAK_RETENTION_MS = 7 * 24 * 3600 * 1000
 def acquire(store: Store, command: Acquire) -> Done:
     """Grant the requested locks if they are free, and otherwise add the request to the wait queue."""
     store.leases.check_alive(command.lease)
-    name, now = command.names[0], store.now
+    name = command.names[0]
+    now = store.now
     if (known := _find_ticket(store, command, name)) is not None:
         return _reacquire(store, command, known)
     # The priority is inherited before validation, so that deadlock detection sees the actual queue position.
@@ -60,11 +61,13 @@ def acquire(store: Store, command: Acquire) -> Done:
         command = replace(command, priority=inherited)
     _validate(store, command)
     open_primitive(store, (command.kind, command.namespace, name), command.limit)
-    number, until = store.next_ticket(), now.elapsed + command.wait_ms if command.wait_ms else 0
+    number = store.next_ticket()
+    until = now.elapsed + command.wait_ms if command.wait_ms else 0
     ticket = record_from(
         command, LockTicket, number=number, name=name, keys=[command.key], until=until, since=now.stamp
     )
-    ticket.first, ticket.remaining = number, command.names[1:]
+    ticket.first = number
+    ticket.remaining = command.names[1:]
     enqueue(store, ticket)
     return result_of(store, ticket)
 
@@ -83,6 +86,7 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
             raise Rejection("key_reused", field="Idempotency-Key")
         return result_of(store, ticket)
+    # Only a single lock that is already held, without a hold limit, can be acquired again.
     if not ticket.fence or ticket.hold_ms or ticket.first in store.locks.index.by_request or len(command.names) > 1:
         raise Rejection("request_pending", field="owner", owner=command.owner or command.lease, name=ticket.name)
     if command.share != ticket.share and ticket.share:
@@ -103,17 +107,20 @@ def waiting_request(store: Store, command: Acquire) -> int:
 
 
 def _is_same_request(store: Store, command: Acquire, ticket: LockTicket) -> bool:
+    """Return whether a command asks for the same locks and permits as the request that created a ticket."""
     tickets = tickets_of(store, ticket.first)
     names = (*[other.name for other in tickets], *tickets[-1].remaining)
     return (command.names, command.share) == (names, ticket.share)
 
 
 def _validate(store: Store, command: Acquire) -> None:
+    """Reject a new request that is malformed, exceeds a limit or would deadlock."""
     count = len(command.names)
     if len(set(command.names)) < count:
         raise Rejection("malformed.duplicate_names", field="names")
     if command.hold_ms and count > 1:
         raise Rejection("malformed.hold_limit", field="names")
+    # Only the lease of an attempt contains a dot.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) + count > MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="names", limit=MAX_PER_ATTEMPT)
     if len(store.locks.primitives.records) + count > MAX_PRIMITIVES or len(store.locks.tickets.records) >= MAX_TICKETS:
@@ -130,6 +137,7 @@ def _validate(store: Store, command: Acquire) -> None:
 
 
 def _validate_name(store: Store, command: Acquire, address: Address) -> None:
+    """Reject a request that cannot take or wait for one of its locks."""
     kind, _, name = address
     if len(command.names) > 1 and _find_ticket(store, command, name) is not None:
         raise Rejection("already_held", field="names", name=name)
@@ -151,11 +159,14 @@ def _validate_name(store: Store, command: Acquire, address: Address) -> None:
 def _holder_name(store: Store, ticket: LockTicket) -> str:
     """Return a display name built from the holder's owner name and session label."""
     session = store.leases.client_sessions.records.get(ticket.lease)
-    label = "" if session is None or session.label == ticket.owner else session.label
-    return f"{ticket.owner} ({label})" if ticket.owner and label else ticket.owner or label or ticket.lease
+    label = "" if session is None else session.label
+    if ticket.owner and label and ticket.owner != label:
+        return f"{ticket.owner} ({label})"
+    return ticket.owner or label or ticket.lease
 
 
 def release(store: Store, command: Release) -> None:
+    """Release one acquisition of a lock, or all of them if the command has no key."""
     _give_up(store, _held_ticket(store, command), command.key)
 
 
@@ -170,6 +181,7 @@ def _give_up(store: Store, ticket: LockTicket, key: str) -> bool:
 
 
 def withdraw(store: Store, command: Withdraw) -> Done:
+    """Cancel an owner's requests, whether or not they were granted. Return the numbers of the removed tickets."""
     tickets = [ticket for name in command.names for ticket in _tickets_to_withdraw(store, command, name)]
     # Withdrawing one lock of an incomplete request for several locks also removes the others.
     remaining = (ticket for ticket in tickets if ticket.number in store.locks.tickets.records)
@@ -177,6 +189,7 @@ def withdraw(store: Store, command: Withdraw) -> Done:
 
 
 def _tickets_to_withdraw(store: Store, command: Withdraw, name: str) -> list[LockTicket]:
+    """List an owner's tickets for one lock: that of the command's key, or all if it has no key."""
     if command.key:
         ticket = _find_ticket(store, command, name)
         return [ticket] if ticket is not None and command.key in ticket.keys else []
@@ -187,6 +200,7 @@ def _tickets_to_withdraw(store: Store, command: Withdraw, name: str) -> list[Loc
 
 
 def proclaim(store: Store, command: Proclaim) -> None:
+    """Replace the data that a holder has attached to its lock, such as the address of an elected leader."""
     ticket = _held_ticket(store, command)
     if ticket.is_revoked:
         raise Rejection("not_held.revoked", field="owner", kind=ticket.kind, name=ticket.name)
@@ -198,7 +212,8 @@ def proclaim(store: Store, command: Proclaim) -> None:
 
 def force_release(store: Store, command: ForceRelease) -> Done:
     """Revoke a lock from its holders, and return the invalidated fencing tokens."""
-    address, now = (command.kind, command.namespace, command.name), store.now
+    address = (command.kind, command.namespace, command.name)
+    now = store.now
     holders = [ticket for ticket in holders_of(store, address) if command.fence in (0, ticket.fence)][:MAX_REVOKED]
     if not holders and command.fence:
         raise Rejection("not_held.fence", field="fence", kind=command.kind, name=command.name, fence=command.fence)
@@ -209,6 +224,7 @@ def force_release(store: Store, command: ForceRelease) -> Done:
             until = now.elapsed + BREAK_RETENTION_MS
             broken = ForcedRelease(now.stamp, command.principal, command.reason, ticket.owner, ticket.fence, until)
             record_break(store, store.locks.primitives.records[address], broken)
+            # An owner that still waits for further locks has not begun to use this one, so it can go at once.
             if command.is_immediate or not is_fully_granted(store, ticket.first):
                 remove_ticket(store, ticket, "broken", command.reason)
             else:
@@ -217,6 +233,7 @@ def force_release(store: Store, command: ForceRelease) -> Done:
 
 
 def _revoke(store: Store, ticket: LockTicket) -> None:
+    """Tell a holder to give up its lock. The lock stays taken until it has, or until its lease ends."""
     with store.locks.tickets.edit(ticket):
         ticket.is_revoked = True
     if ticket.lease in store.leases.client_sessions.records:
@@ -224,7 +241,9 @@ def _revoke(store: Store, ticket: LockTicket) -> None:
 
 
 def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
-    address, party = (command.kind, command.namespace, command.name), (command.lease, command.owner)
+    """Return the ticket with which the command's owner holds a lock, or reject the command."""
+    address = (command.kind, command.namespace, command.name)
+    party = (command.lease, command.owner)
     ticket = find_holder(store, address, command.fence, store.locks.index.parties.get(party, []))
     if ticket is not None and ticket.party == party:
         return ticket
@@ -232,6 +251,7 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
 
 
 def _find_ticket(store: Store, command: Acquire | Withdraw, name: str) -> LockTicket | None:
+    """Return the ticket with which the command's owner holds or waits for a lock. See `LockTicket.identity`."""
     key = command.key if command.kind == "semaphore" else ""
     identity = (command.kind, command.namespace, name, command.lease, command.owner, key)
     return store.locks.tickets.records.get(store.locks.index.by_identity.get(identity, 0))

@@ -24,6 +24,7 @@ MAX_CLIENT_SESSIONS = 100_000
 
 
 def open_session(store: Store, command: OpenClientSession) -> None:
+    """Open a client session, or renew a live one. The ID of an ended session cannot be used until it is deleted."""
     session = store.leases.client_sessions.records.get(command.id)
     if session is not None and (session.state != "live" or _predates_recovery(store, session)):
         state = "expired" if session.state == "live" else session.state
@@ -37,19 +38,24 @@ def open_session(store: Store, command: OpenClientSession) -> None:
     # The client's locks and key-value entries rely on the current TTL, so reopening the session must not shorten it.
     minimum_ttl_ms = session.ttl_ms if store.leases.owns_anything(session.id) else 0
     _renew(store, session)
-    session.ttl_ms, session.renew_ms = max(command.ttl_ms, minimum_ttl_ms), command.renew_ms
+    session.ttl_ms = max(command.ttl_ms, minimum_ttl_ms)
+    session.renew_ms = command.renew_ms
 
 
 def renew_sessions(store: Store, command: RenewClientSessions) -> None:
+    """Renew the sessions whose keepalives have resumed. Ignore those that have ended."""
     for name in command.ids:
         if (session := renewable(store, name)) is not None:
             _renew(store, session)
 
 
 def _renew(store: Store, session: ClientSession) -> None:
+    """Give a session its full TTL again. An expiry that the leader has decided earlier is now void."""
     store.leases.client_sessions.touch(session.id)
-    session.opened_index, session.opened_elapsed = store.now.index, store.now.elapsed
-    session.silent_at, session.left_ms = None, 0
+    session.opened_index = store.now.index
+    session.opened_elapsed = store.now.elapsed
+    session.silent_at = None
+    session.left_ms = 0
     store.output.changed_clients.append(session.id)
 
 
@@ -85,7 +91,8 @@ def expire(store: Store, expiry: Expiry) -> None:
     for silence in expiry.silent:
         if (session := _find_unchanged(store, silence.session)) is not None:
             store.leases.client_sessions.touch(session.id)
-            session.silent_at, session.left_ms = store.now.elapsed, silence.left_ms
+            session.silent_at = store.now.elapsed
+            session.left_ms = silence.left_ms
             store.output.changed_clients.append(session.id)
     for number in expiry.revoked:
         if (ticket := store.locks.tickets.records.get(number)) is not None and ticket.is_revoked:
@@ -100,6 +107,7 @@ def _find_unchanged(store: Store, reference: SessionRef) -> ClientSession | None
 
 
 def _end(store: Store, session: ClientSession, state: SessionState) -> None:
+    """Close or expire a session. Housekeeping releases what it owns, and its record is then deleted."""
     store.leases.client_sessions.touch(session.id)
     store.output.changed_clients.append(session.id)
     session.state = state

@@ -19,6 +19,7 @@ MAX_VOTES = 10_000
 
 
 def open_vote(store: Store, command: OpenVote) -> Done:
+    """Create a vote, or return the existing one with that name if it has the same settings."""
     until = store.now.elapsed + command.timeout_ms
     vote = record_from(command, VoteRecord, number=0, until=until, since=store.now.stamp)
     total = vote.tally.total
@@ -40,6 +41,7 @@ def open_vote(store: Store, command: OpenVote) -> Done:
 
 
 def cast(store: Store, command: CastVote) -> Done:
+    """Record a voter's choice, and decide the vote if that settles it. Repeating a choice changes nothing."""
     vote = _existing(store, command)
     voter = next((candidate for candidate in vote.voters if candidate.name == command.voter), None)
     if voter is None:
@@ -61,6 +63,7 @@ def cast(store: Store, command: CastVote) -> Done:
 
 
 def close(store: Store, command: CloseVote) -> Done:
+    """Decide a vote now, with the choices that have been cast."""
     vote = _existing(store, command)
     if vote.state == OPEN:
         _decide_if_clear(store, vote, is_over=True)
@@ -68,11 +71,15 @@ def close(store: Store, command: CloseVote) -> Done:
 
 
 def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
+    """Decide a vote if the missing choices cannot change its result, or in any case if it `is_over`."""
     tally = vote.tally
     decision = decide_vote(vote.rule, vote.quorum, tally, is_over=is_over)
     if decision is None:
         return
-    yes, no, abstained, total = tally.yes, tally.no, tally.abstained, tally.total
+    yes = tally.yes
+    no = tally.no
+    abstained = tally.abstained
+    total = tally.total
     if decision == "undecided":
         detail = coded("vote.tally_below_quorum", yes=yes, no=no, abstained=abstained, total=total, quorum=vote.quorum)
     else:
@@ -81,8 +88,11 @@ def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
 
 
 def _decide(store: Store, vote: VoteRecord, decision: VoteDecision, detail: Message) -> None:
+    """Store the decision of a vote, and begin its retention period."""
     with store.barriers.votes.edit(vote):
-        vote.state, vote.detail, vote.until = decision, detail, store.now.elapsed + vote.retention_ms
+        vote.state = decision
+        vote.detail = detail
+        vote.until = store.now.elapsed + vote.retention_ms
     emit_outcome(store, vote, len(vote.cast), len(vote.voters))
 
 

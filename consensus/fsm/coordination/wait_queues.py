@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.coordination import Address, LockTicket, Party, Primitive
+from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.events import LockEvent
@@ -33,21 +34,36 @@ def next_grantable(store: Store, address: Address) -> LockTicket | None:
     waiters = store.locks.index.waiters.get(address)
     if waiters is None or (primitive := store.locks.primitives.records[address]).delayed_until:
         return None
-    position = waiters.bisect_left((1 - primitive.ring_position, 0)) % len(waiters) if primitive.kind == RING else 0
-    ticket = store.locks.tickets.records[waiters[position][1]]
+    position = 0
+    if primitive.kind == RING:
+        # The turn passes to the first waiter that is sorted behind the last holder, or else back to the first of all.
+        position = waiters.bisect_left((1 - primitive.ring_position, 0)) % len(waiters)
+    _, number = waiters[position]
+    ticket = store.locks.tickets.records[number]
     return ticket if _fits(store, primitive, ticket.share) else None
 
 
 def is_free_for(store: Store, address: Address, share: int, priority: int) -> bool:
     """Return whether a new request would be granted without waiting."""
-    primitive, waiters = store.locks.primitives.records.get(address), store.locks.index.waiters.get(address)
-    if primitive is None or not store.locks.index.is_in_use(address):
-        return primitive is None or not primitive.delayed_until
-    is_first = waiters is None or (primitive.kind != RING and -priority < waiters.head[0][0])
-    return is_first and not primitive.delayed_until and _fits(store, primitive, share)
+    primitive = store.locks.primitives.records.get(address)
+    if primitive is None:
+        return True
+    if primitive.delayed_until:
+        return False
+    if not store.locks.index.is_in_use(address):
+        return True  # The request may set another number of permits.
+    waiters = store.locks.index.waiters.get(address)
+    is_first = waiters is None or (primitive.kind != RING and priority > _highest_priority(waiters))
+    return is_first and _fits(store, primitive, share)
+
+
+def _highest_priority(waiters: SortedIndex[tuple[int, int]]) -> int:
+    negated_priority, _ = waiters.head[0]
+    return -negated_priority
 
 
 def _fits(store: Store, primitive: Primitive, share: int) -> bool:
+    """Return whether a lock has `share` free permits. A share of 0 means exclusive use, which needs all of them."""
     return store.locks.index.taken.get(primitive.address, 0) + (share or primitive.limit) <= primitive.limit
 
 
@@ -93,6 +109,7 @@ def enqueue(store: Store, ticket: LockTicket) -> None:
 
 
 def grant(store: Store, ticket: LockTicket) -> None:
+    """Make a waiter a holder with a new fencing token, and request its next lock if it wants several."""
     store.now.fence += 1
     with store.locks.tickets.edit(ticket):
         ticket.fence = store.now.fence
@@ -108,6 +125,7 @@ def grant(store: Store, ticket: LockTicket) -> None:
 
 
 def grant_next(store: Store, primitive: Primitive) -> None:
+    """Grant a lock to its first waiter, which housekeeping has found to be possible."""
     ticket = next_grantable(store, primitive.address)
     assert ticket is not None, "the index of grantable locks is out of date"
     grant(store, ticket)
@@ -115,8 +133,10 @@ def grant_next(store: Store, primitive: Primitive) -> None:
 
 def _acquire_next(store: Store, ticket: LockTicket) -> None:
     """Request the next lock of a multi-lock request while keeping those already granted."""
-    name, remaining = ticket.remaining[0], ticket.remaining[1:]
+    name = ticket.remaining[0]
+    remaining = ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
+    # The owner has made a separate request for that lock in the meantime, and cannot have two.
     if store.locks.index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
         remove_ticket(store, ticket, "abandoned", coded("lock.other_request", name=name))
         return
@@ -163,11 +183,14 @@ def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: Detail = 
 
 
 def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> None:
+    """Delete one ticket and emit its event, without regard to the other locks of its request."""
     store.locks.tickets.drop(ticket.number)
     primitive = store.locks.primitives.records[ticket.address]
     if ticket.is_revoked and kind == "released":
-        kind, detail = "broken", "" if primitive.broken is None else primitive.broken.reason
+        kind = "broken"
+        detail = "" if primitive.broken is None else primitive.broken.reason
     emit(store, kind, ticket, detail)
+    # A holder that has lost its lease may not know it yet, so the lock stays unavailable for a while.
     if ticket.fence and ticket.delay_ms and kind == "lost":
         with store.locks.primitives.edit(primitive):
             primitive.delayed_until = max(primitive.delayed_until, store.now.elapsed + ticket.delay_ms)
@@ -209,6 +232,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
         wait = _wait_at(store, other)
         if other[1] != address[1]:
             return wait._replace(resource="")
+        # By then, the party itself will hold the locks that its request takes first.
         return wait._replace(holders=[*wait.holders, party]) if other in taken else wait
 
     found = find_deadlock(party, _wait_at(store, address), waits_of)
@@ -217,6 +241,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
 
 
 def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
+    """Describe a wait for a lock as an edge of the wait-for graph."""
     holders = [ticket.party for ticket in holders_of(store, address, SEARCH_LIMIT)]
     any_release_suffices = address[0] == "semaphore"
     if any_release_suffices and len(holders) == SEARCH_LIMIT:
@@ -229,7 +254,8 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
 
     If those holders are themselves waiting for other locks, they move ahead in those wait queues.
     """
-    boosted, left = [ticket], MAX_INHERITANCE_VISITS
+    boosted = [ticket]
+    left = MAX_INHERITANCE_VISITS
     for current in boosted:  # Breadth-first search: the list grows during iteration.
         for holder in holders_of(store, current.address, MAX_INHERITANCE_VISITS):
             for number in list(store.locks.index.parties[holder.party]):
@@ -250,11 +276,12 @@ def inherited_priority(store: Store, party: Party) -> int:
     for number in store.locks.index.parties.get(party, ())[:MAX_INHERITANCE_VISITS]:
         ticket = store.locks.tickets.records[number]
         if ticket.fence and ticket.kind != RING and (waiters := store.locks.index.waiters.get(ticket.address)):
-            highest = max(highest, -waiters.head[0][0])
+            highest = max(highest, _highest_priority(waiters))
     return highest
 
 
 def emit(store: Store, kind: str, ticket: LockTicket, detail: Detail = "") -> None:
+    """Publish an event about a holder or waiter, such as `granted` or `released`."""
     store.output.events.append(
         LockEvent(
             kind,

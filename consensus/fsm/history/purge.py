@@ -37,7 +37,8 @@ def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
     ]:
         with store.reconciliation.conflicts.edit(conflict):
             conflict.island = replace(conflict.island, result=None, error=None)
-            conflict.cluster, conflict.detail = None, ""
+            conflict.cluster = None
+            conflict.detail = ""
 
 
 def is_needed(store: Store, task: TaskId) -> bool:
@@ -49,7 +50,8 @@ def is_needed(store: Store, task: TaskId) -> bool:
 
 def _purge_one(store: Store, target: PurgedTask) -> str:
     """Delete a task and its archive. Return why that is not possible, or "" if the task is now purged."""
-    task, row = target.id, target.rows[0]
+    task = target.id
+    row = target.rows[0]
     if task in store.tasks.records:
         return "not_ended"
     tombstone = store.history.tombstones.records.get(task)

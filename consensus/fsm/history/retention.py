@@ -139,7 +139,8 @@ def record_floor(store: Store) -> None:
     """Make the expiry of rows final before the limits change, because some peers may have deleted them already."""
     clocks = store.now.adjustments
     floor = find_floor(store, store.age - clocks.revoked_ms - clocks.unconfirmed_ms)
-    store.now.history_kept_from, store.now.failures_kept_from = floor.history_age + 1, floor.failure_age + 1
+    store.now.history_kept_from = floor.history_age + 1
+    store.now.failures_kept_from = floor.failure_age + 1
 
 
 def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
@@ -164,7 +165,8 @@ def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> 
 
     Health reports the dropped signals that the blocks of failures count, and a pool that is almost full.
     """
-    ordinary, bounds = store.history.index.ordinary, store.bounds
+    ordinary = store.history.index.ordinary
+    bounds = store.bounds
     has_many_tasks = ordinary.tasks >= WARNING_RATIO * bounds.history_rows
     is_almost_full = has_many_tasks or ordinary.size_bytes >= WARNING_RATIO * bounds.history_bytes
     return next_expiry(is_failure, store, timer) if is_failure or is_almost_full else None
@@ -197,7 +199,8 @@ def count_rows(store: Store, footprint: Footprint, *, starts_block: bool = True)
 
 def _is_closed(store: Store, share: HistoryShare, age: int) -> bool:
     """Return whether the newest block of a share is too old or too large to take further rows."""
-    block, bounds = share.blocks[-1], store.bounds
+    block = share.blocks[-1]
+    bounds = store.bounds
     if age > block.until_age:
         return True
     if share.is_failure:
@@ -207,7 +210,8 @@ def _is_closed(store: Store, share: HistoryShare, age: int) -> bool:
 
 def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
     """Begin a new block with the given rows, and return its share, which is created if necessary."""
-    is_failure, namespace = footprint.is_failure, footprint.namespace
+    is_failure = footprint.is_failure
+    namespace = footprint.namespace
     share = store.history.shares.records.get((is_failure, namespace))
     if share is None:
         store.history.shares.put(share := HistoryShare(is_failure, namespace))
@@ -238,7 +242,9 @@ def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint
 
 def enforce_limits(store: Store) -> None:
     """Expire the oldest rows of the largest shares until both pools fit in their limits."""
-    ordinary, failures, bounds = store.history.index.ordinary, store.history.index.failures, store.bounds
+    ordinary = store.history.index.ordinary
+    failures = store.history.index.failures
+    bounds = store.bounds
     while ordinary.tasks > bounds.history_rows and (namespace := ordinary.by_tasks.find_largest()) is not None:
         _evict_block(store, store.history.shares.records[False, namespace], "history_rows")
     while ordinary.size_bytes > bounds.history_bytes and (namespace := ordinary.by_bytes.find_largest()) is not None:
@@ -251,7 +257,8 @@ def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> Non
     """Expire the oldest block of a share to make room, and release the blobs of its rows."""
     with store.history.shares.edit(share):
         block = _pop_block(share)
-        share.floor, share.floor_age = block.last_seq, block.until_age
+        share.floor = block.last_seq
+        share.floor_age = block.until_age
     with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace  # The sorted `end_seq` of the rows.
     while share.namespace in with_blobs and with_blobs[share.namespace][0] <= share.floor:
         store.history.blob_rows.drop(with_blobs[share.namespace][0])
@@ -274,7 +281,8 @@ def report_early_expiry(store: Store, share: HistoryShare, count: int, limit: Ca
         return
     store.history.shares.touch(share.id)
     share.expired_early += count
-    share.expired_early_age, share.expired_early_limit = store.age, limit
+    share.expired_early_age = store.age
+    share.expired_early_limit = limit
     if share.is_failure:
         store.now.failures_expired_early += count
     else:

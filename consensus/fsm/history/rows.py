@@ -13,7 +13,8 @@ from quorate.scheduling.model.task import Task, all_arguments, total_args_bytes
 
 def replace_row(store: Store, task: Task) -> None:
     """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
-    tombstone, old = store.history.tombstones.records.get(task.id), store.history.blob_rows.records.get(task.end_seq)
+    tombstone = store.history.tombstones.records.get(task.id)
+    old = store.history.blob_rows.records.get(task.end_seq)
     retention.delete_rows(store, retention.footprint_of(task))
     # The new row keeps all blobs of the old one, including those of the task's archive.
     blobs = [] if old is None else old.blobs

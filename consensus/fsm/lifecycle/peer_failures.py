@@ -116,7 +116,8 @@ def add_plan(store: Store, task: Task, planned: PlannedRecovery, action: str = "
     """Record the recovery decision for the task's latest failure. `action` is one that no strategy can choose."""
     store.tasks.touch(task.id)
     close_plan(task, "failed_again")
-    runtime, dependents = runtime_of(task), len(store.graph.dependents.get(task.id, ()))
+    runtime = runtime_of(task)
+    dependents = len(store.graph.dependents.get(task.id, ()))
     plan = record_from(
         planned,
         RecoveryPlan,

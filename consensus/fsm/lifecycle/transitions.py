@@ -112,8 +112,11 @@ def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
 
 def _mark_ready(store: Store, task: Task) -> None:
     """Set the fields of a task that becomes ready now. It takes its place behind the tasks that already wait."""
-    task.state, task.due_ms, task.due_by_age = READY, 0, False
-    task.ready_stamp, task.ready_elapsed = store.now.stamp, store.now.elapsed
+    task.state = READY
+    task.due_ms = 0
+    task.due_by_age = False
+    task.ready_stamp = store.now.stamp
+    task.ready_elapsed = store.now.elapsed
     if task.runtime is not None:
         task.runtime.position = task.runtime.position.for_next_wait()
     update_boost(store, task)
@@ -243,14 +246,16 @@ def stop(store: Store, task: Task) -> None:
             store.leases.orphan(attempt_lease(task))
     elif task.state is SCHEDULED:
         task.reason = ""
-    task.due_ms, task.due_by_age = 0, False
+    task.due_ms = 0
+    task.due_by_age = False
 
 
 def _leave_peer(store: Store, task: Task, kind: str, detail: Detail) -> None:
     """Index a task in its new state, and clear its peer once the timeline event has recorded it."""
     store.enter(task)
     record_event(store, task, kind, detail)
-    task.peer, task.incarnation = "", 0
+    task.peer = ""
+    task.incarnation = 0
 
 
 def requeue(store: Store, task: Task, kind: str, detail: Detail) -> None:
@@ -263,7 +268,8 @@ def requeue(store: Store, task: Task, kind: str, detail: Detail) -> None:
 def quarantine(store: Store, task: Task, detail: Detail) -> None:
     """Hold a running task that is suspected of crashing peers."""
     stop(store, task)
-    task.state, task.reason = HELD, "quarantined"
+    task.state = HELD
+    task.reason = "quarantined"
     _leave_peer(store, task, "quarantined", detail)
 
 
@@ -278,7 +284,8 @@ def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: Detai
 def park(store: Store, task: Task, detail: Detail) -> None:
     """Hold an unfinished task until an operator intervenes."""
     stop(store, task)
-    task.state, task.reason = HELD, NEEDS_INTERVENTION
+    task.state = HELD
+    task.reason = NEEDS_INTERVENTION
     _leave_peer(store, task, "parked", detail)
 
 

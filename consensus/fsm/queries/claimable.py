@@ -49,6 +49,7 @@ class CodeChecks:
         return self.next_key is None and not self.arrivals
 
     def add(self, key: int) -> None:
+        """Note a new task. One behind the position of the scan would otherwise never be checked."""
         if self.next_key is None or key < self.next_key:
             self.arrivals[key] = None
 
@@ -58,6 +59,7 @@ class CodeChecks:
             self.lacking_counts.adjust(peer, -1)
 
     def record(self, key: int, lacking: tuple[str, ...]) -> None:
+        """Store which peers lack the code for a task that has just been checked."""
         if lacking:
             self.lacking[key] = lacking
         for peer in lacking:
@@ -115,12 +117,15 @@ class ClaimableTasks:
 
     def update(self) -> None:
         """Take account of the log entry that has just been applied."""
-        store, statuses = self._store, self._statuses
-        added, removed = store.ready.added, store.ready.removed
+        store = self._store
+        statuses = self._statuses
+        added = store.ready.added
+        removed = store.ready.removed
         self.has_news = False
         if not (added or removed or store.changes.obstacles):
             return
         self._changed_pools.clear()
+        # First follow the tasks that have come and gone, and then the changes that concern whole classes.
         for key, task_class in removed.items():
             if (code := statuses[task_class].code) is not None:
                 code.remove(key)
@@ -147,6 +152,7 @@ class ClaimableTasks:
                 task = self._store.by_seq[seq_in(key)]
                 with_code = self._router.sessions_for(task)
                 code.record(key, tuple([peer for peer in self._store.sessions.records if peer not in with_code]))
+                # Checking only the version costs the same for every task. Checking the arguments depends on their size.
                 budget -= max(MIN_CHECK_BYTES, CHECK_OVERHEAD_BYTES + reads_arguments * len(task.current_args))
                 if budget <= 0:
                     break
@@ -206,13 +212,16 @@ class ClaimableTasks:
         self._count(task_class, status)
 
     def _begin_code_checks(self, task_class: SchedulingClass) -> CodeChecks | None:
-        store, handler = self._store, task_class.handler
+        """Return new checks for a class whose tasks may need different code, or None if all need the same."""
+        store = self._store
+        handler = task_class.handler
         can_differ = task_class.had_journals or handler_rollout(store, handler) or self._router.is_mixed(handler)
         return CodeChecks(task_class.keys.head[0]) if can_differ else None
 
     def _evaluate(self, task_class: SchedulingClass) -> None:
         """Find the peers on which the tasks of a class can start."""
-        store, handler = self._store, task_class.handler
+        store = self._store
+        handler = task_class.handler
         status = self._statuses.get(task_class)
         if status is None:
             status = self._statuses[task_class] = ClassStatus(self._begin_code_checks(task_class))
@@ -230,6 +239,7 @@ class ClaimableTasks:
             elif reason == NO_FREE_PEER:
                 awaited.add(RESOURCES_SCOPE)
         scopes = pauses.pause_scopes(task.namespace, task.queue, handler)
+        # A class that needs resources must be evaluated again both when they are freed and when they are taken.
         if RESOURCES_SCOPE in awaited or (pools and task.options is not None and task.options.requires):
             scopes += (RESOURCES_SCOPE,)
         self._set_obstacles(task_class, status, tuple(pools), frozenset(awaited), scopes)
@@ -243,6 +253,8 @@ class ClaimableTasks:
         awaited: frozenset[Scope],
         scopes: tuple[Scope, ...],
     ) -> None:
+        """Store the result of evaluating a class, and index the class under the scopes that can change it."""
+        # Only the scopes that the class has begun or ceased to await change the counts.
         for scope in awaited ^ status.awaited:
             self._awaited.adjust(scope, 1 if scope in awaited else -1)
             self.has_news |= scope in awaited
@@ -253,11 +265,14 @@ class ClaimableTasks:
                     del self._by_scope[scope]
             for scope in scopes:
                 self._by_scope.setdefault(scope, {})[task_class] = None
-        status.pools, status.awaited, status.scopes = pools, awaited, scopes
+        status.pools = pools
+        status.awaited = awaited
+        status.scopes = scopes
 
     def _count(self, task_class: SchedulingClass, status: ClassStatus) -> None:
         """Bring the share of a class in `counts`, `candidates` and `unchecked` up to date."""
-        size, code = len(task_class.keys), status.code
+        size = len(task_class.keys)
+        code = status.code
         lacking = {} if code is None else code.lacking_counts
         counts = {pool: count for pool in status.pools if (count := size - lacking.get(pool.peer, 0))}
         if counts != status.counts:

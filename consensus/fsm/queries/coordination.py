@@ -19,8 +19,10 @@ from quorate.consensus.fsm.store.store import Store
 class CoordinationQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
-        self.sessions, self.votes = store.leases.client_sessions.records, store.barriers.votes.records
-        self.primitives, self.tickets = store.locks.primitives.records, store.locks.tickets.records
+        self.sessions = store.leases.client_sessions.records
+        self.votes = store.barriers.votes.records
+        self.primitives = store.locks.primitives.records
+        self.tickets = store.locks.tickets.records
         self.generations = store.barriers.generations.records
         self.ticket_counts = store.locks.index.ticket_counts
         self.renewable_session = partial(sessions.renewable, store)
@@ -65,15 +67,20 @@ class CoordinationQueries:
         is None, all namespaces are included.
         """
         index = self._store.barriers.index if kind in ("barrier", "vote") else self._store.locks.index
-        start = (kind, after[0] if namespace is None else namespace, max(prefix, after[1] + "\0"))
+        after_namespace, after_name = after
+        # Appending a zero character gives the lowest string above another one.
+        start = (kind, after_namespace if namespace is None else namespace, max(prefix, after_name + "\0"))
         while (found := next(index.addresses.irange(start, None), None)) is not None:
-            if found[0] != kind or namespace not in (None, found[1]):
+            found_kind, found_namespace, name = found
+            if found_kind != kind or namespace not in (None, found_namespace):
                 return
-            if found[2].startswith(prefix):
+            if name.startswith(prefix):
                 yield found
-                start = (kind, found[1], found[2] + "\0")  # The lowest address above this one.
-            else:
-                start = (kind, found[1] if found[2] < prefix else found[1] + "\0", prefix)
+                start = (kind, found_namespace, name + "\0")
+            elif name < prefix:
+                start = (kind, found_namespace, prefix)
+            else:  # This namespace has no further match, so skip to the next one.
+                start = (kind, found_namespace + "\0", prefix)
 
     def arrivals(self, number: int, limit: int) -> list[BarrierArrival]:
         """Return the first `limit` participants that arrived in the barrier generation (round) `number`."""

@@ -14,7 +14,11 @@ from quorate.scheduling.model.task import Task
 
 
 def find_expected_types(store: Store, task: Task) -> bytes:
-    """Return the digest of the earliest relevant types that may accept a task's arguments."""
+    """Return the digest of the earliest relevant types that may accept a task's arguments.
+
+    A worker that rejects the arguments fails the task if it has these types. Otherwise, a deploy is to blame, and it
+    holds the task.
+    """
     handler = store.handlers.records.get(task.handler)
     if not task.types_digest or handler is None or handler.declared is None or not handler.replaced_types:
         return task.types_digest
@@ -23,5 +27,6 @@ def find_expected_types(store: Store, task: Task) -> bytes:
     for types in earlier:
         if accepts_arguments(Declaration(task.handler, types.signature), task.args):
             return types.digest
+    # If even the types of its submission reject the arguments, the task should fail under the current ones.
     was_always_invalid = any(types.digest == task.types_digest for types in earlier)
     return handler.declared.types_digest if was_always_invalid else task.types_digest

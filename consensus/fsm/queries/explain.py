@@ -62,22 +62,23 @@ class TaskExplanation(msgspec.Struct, frozen=True):
 
 
 def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplanation:
+    """Collect everything that determines when a ready task starts."""
     peers = peer_eligibility(store, router, task)
     able = [store.sessions.records[each.peer] for each in peers if each.blocking_reason in ("", BUSY)]
     namespace = store.namespaces.records.get(task.namespace)
+    max_running = 0 if namespace is None else namespace.running
     throttle = key_of(task)
-    breaker = store.breakers.records.get(("handler", task.current_handler))
     return TaskExplanation(
-        _ahead(store, task),
-        priority_offset_of(task),
-        expected_ms(store, task.current_handler),
-        sum([slot_usage_for(store, session, task.current_handler).total for session in able]),
-        peers,
-        pauses.blocking_pauses(store, task),
-        (store.attempts_in(task.namespace), namespace.running) if namespace is not None and namespace.running else None,
-        None if throttle is None else store.throttles.records.get(throttle),
-        [] if throttle is None else sorted(store.throttle_index.list_blocking_holders(throttle)),
-        breaker if breaker is not None and breaker.state != "closed" else None,
+        ahead=_ahead(store, task),
+        priority_offset_ms=priority_offset_of(task),
+        run_ms=expected_ms(store, task.current_handler),
+        slots=sum([slot_usage_for(store, session, task.current_handler).total for session in able]),
+        peers=peers,
+        pauses=pauses.blocking_pauses(store, task),
+        quota=(store.attempts_in(task.namespace), max_running) if max_running else None,
+        throttle=None if throttle is None else store.throttles.records.get(throttle),
+        holders=[] if throttle is None else sorted(store.throttle_index.list_blocking_holders(throttle)),
+        breaker=store.breaker_index.tripped.get(("handler", task.current_handler)),
     )
 
 
@@ -88,13 +89,16 @@ def peer_eligibility(store: Store, router: ArgumentRouter, task: Task) -> tuple[
 
 def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) -> str:
     """Return why no peer can start a ready task, or "" if one can."""
-    reason, route = blocking_reason(store, task, None), router.route(task)
+    reason = blocking_reason(store, task, None)
+    route = router.route(task)
     if route is None or reason not in ("", NO_SUITABLE_PEER, NO_FREE_PEER):
         return reason
+    # Only some peers accept the task's arguments, so only their capacity counts.
     return blocking_reason_among(store, task, router.sessions_for(task).values())
 
 
 def _ahead(store: Store, task: Task) -> int:
+    """Count the tasks ahead of a ready one in the queue in which it waits, if it is in any."""
     if task.key_turn or store.awaits_stop(task):
         return 0
     if store.throttle_index.is_waiting(task):
@@ -103,15 +107,18 @@ def _ahead(store: Store, task: Task) -> int:
 
 
 def _eligibility_on(store: Store, router: ArgumentRouter, task: Task, session: PeerSession) -> PeerEligibility:
+    """Return the first reason why a peer cannot start a task now, if there is one."""
     if task.current_handler not in session.info.handlers:
         return PeerEligibility(session.peer, NO_HANDLER, (f"handler {task.current_handler}",))
     route = router.route(task)
-    if route is not None and session.peer not in route and has_version(store, session, task):
+    if route is not None and session.peer in route:
+        reason = class_blocking_reason(store, task, session)  # The route has already settled the version.
+    elif route is not None and has_version(store, session, task):
         return PeerEligibility(session.peer, NO_SUITABLE_PEER, (router.describe_mismatch(task, session.peer),))
-    is_routed = route is not None and session.peer in route
-    name = (class_blocking_reason if is_routed else blocking_reason)(store, task, session)
-    if name:
-        return PeerEligibility(session.peer, name, _missing(store, task, session))
+    else:
+        reason = blocking_reason(store, task, session)
+    if reason:
+        return PeerEligibility(session.peer, reason, _missing(store, task, session))
     usage = slot_usage_for(store, session, task.current_handler)
     if usage.free <= 0:
         return PeerEligibility(session.peer, BUSY, (f"a free slot: all {usage.total} are in use",))
@@ -127,7 +134,8 @@ def _missing(store: Store, task: Task, session: PeerSession) -> tuple[str, ...]:
         missing.append(f"version {version} of {task.current_handler}: the peer has {available}")
     if task.options is None:
         return tuple(missing)
-    total, held = session.info.resources, store.resource_usage.on_peer(session.peer)
+    total = session.info.resources
+    held = store.resource_usage.on_peer(session.peer)
     missing += [format_constraint(c) for c in task.options.where if not satisfies(session.peer, session.info, c)]
     for name, amount in sorted(task.options.requires.items()):
         capacity = total.get(name, 0)

@@ -43,17 +43,22 @@ class HoldQueries:
         return self._search(task.id, root, is_readable, MAX_EXAMINED)
 
     def blocked_schedules(self, is_readable: IsReadable) -> Iterator[BlockedSchedule]:
-        for schedule in self._store.schedules.records.values() if self._store.held.by_root else ():
+        """Yield the schedules that a held task keeps from starting their next run."""
+        if not self._store.held.by_root:
+            return
+        for schedule in self._store.schedules.records.values():
             blocked = self.find_blocked(schedule, is_readable)
             if blocked is not None:
                 yield blocked
 
     def find_blocked(self, schedule: ScheduleRecord, is_readable: IsReadable) -> BlockedSchedule | None:
         """Return the held task because of which a schedule skips or delays its runs, if there is one."""
-        store, runs = self._store, unfinished_runs(self._store, schedule)
+        store = self._store
+        runs = unfinished_runs(self._store, schedule)
         if not is_readable(schedule.namespace) or not _waits_for_runs(schedule, len(runs)):
             return None
         for run in runs:
+            # The run of a schedule is its own root, so this asks whether the run itself is held.
             if run in store.held.by_root.get(run, ()):
                 return BlockedSchedule(schedule, run, store.tasks.records[run])
             for held in self._search(run, run, is_readable, MAX_EXAMINED_PER_RUN):
@@ -61,6 +66,7 @@ class HoldQueries:
         return None
 
     def _search(self, ancestor: TaskId, root: TaskId, is_readable: IsReadable, limit: int) -> Iterator[Task]:
+        """Yield the held tasks for which the workflow `ancestor` waits, among the first `limit` that have `root`."""
         store = self._store
         if ancestor not in store.workflows.journals.records and ancestor not in store.workflows.abandoned.records:
             return
@@ -87,9 +93,11 @@ class HoldQueries:
 
     def _parent_of(self, task: TaskId) -> TaskId | None:
         """Return the parent of an unfinished task, or of an ended workflow whose children have not stopped."""
-        live, abandoned = self._store.tasks.records.get(task), self._store.workflows.abandoned.records.get(task)
+        live = self._store.tasks.records.get(task)
+        abandoned = self._store.workflows.abandoned.records.get(task)
         if live is not None:
             return None if live.lineage is None else live.lineage.parent
+        # An ended workflow names its parent in the outcome that is withheld from that parent.
         return None if abandoned is None or abandoned.call is None else abandoned.call[0]
 
 

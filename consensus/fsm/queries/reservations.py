@@ -48,6 +48,7 @@ def assignment_candidates(
     by_seq = store.by_seq
     starved: set[int] = set()
 
+    # Given the keys of one scheduling class, return those to consider, or None to skip the class.
     def select(keys: SortedInts) -> Iterable[int] | None:
         first = keys.head[0]
         task = by_seq[first & SEQ_MASK]
@@ -83,6 +84,7 @@ def reserving_peer(store: Store, router: ArgumentRouter, task: Task, elapsed: in
         if task.current_handler not in session.info.handlers or not session.slots:
             continue
         reason = class_blocking_reason(store, task, session)
+        # A peer can start the task right now, so it needs no reservation.
         if not reason and slot_usage_for(store, session, task.current_handler).free > 0:
             return ""
         if reason == NO_FREE_PEER:

@@ -13,7 +13,7 @@ Invariants:
 from collections.abc import Iterable, Iterator, Mapping
 
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerSession
-from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
+from quorate.consensus.fsm.records.sort_keys import SortedInts, seq_in
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.versions import (
     SCAN_LIMIT,
@@ -89,6 +89,7 @@ class ArgumentRouter:
         return self._cached_route(task) if self.is_mixed(task.current_handler) else None
 
     def allows(self, task: Task, peer: str) -> bool:
+        """Return whether the arguments of a task let a peer run it."""
         route = self.route(task)
         return route is None or peer in route
 
@@ -103,7 +104,8 @@ class ArgumentRouter:
 
     def sessions_for(self, task: Task) -> Mapping[str, PeerSession]:
         """Return the sessions of the peers that have the task's handler version and accept its arguments."""
-        store, route = self._store, self.route(task)
+        store = self._store
+        route = self.route(task)
         sessions = store.sessions.records
         if route is not None:
             return {peer: sessions[peer] for peer in route}
@@ -118,7 +120,7 @@ class ArgumentRouter:
         """Filter the sort keys of one handler's ready tasks, keeping the tasks that the peer has the code for."""
         store = self._store
         by_seq = store.by_seq
-        if not self.is_mixed(by_seq[keys.head[0] & SEQ_MASK].current_handler):
+        if not self.is_mixed(by_seq[seq_in(keys.head[0])].current_handler):
             return runnable_keys(store, session, keys)
         return self._routed_keys(session, keys)
 
@@ -127,12 +129,15 @@ class ArgumentRouter:
 
         Routes are cached, so the next call continues where this one stopped.
         """
-        store, has_found, budget = self._store, False, 0
+        store = self._store
+        has_found = False
+        budget = 0
         self._drop_outdated_routes()
         for position, key in enumerate(sample_keys(store, keys)):
+            # Each part has its own budget, so that large arguments at the front cannot hide the rest of the sample.
             if position % SCAN_LIMIT == 0:
                 budget = CHECK_BUDGET_BYTES
-            task = store.by_seq[key & SEQ_MASK]
+            task = store.by_seq[seq_in(key)]
             if _cache_key(task) not in self._routes:
                 if budget <= 0 and has_found:
                     return  # Later tasks must not overtake the unchecked ones while the peer has other work.
@@ -140,11 +145,13 @@ class ArgumentRouter:
                     continue
                 budget -= CHECK_OVERHEAD_BYTES + len(task.current_args)
             route = self._cached_route(task)
-            if has_version(store, session, task) if route is None else session.peer in route:
+            is_runnable = has_version(store, session, task) if route is None else session.peer in route
+            if is_runnable:
                 has_found = True
                 yield key
 
     def _drop_outdated_routes(self) -> None:
+        """Clear the cache if it is too large, or if a log entry has changed what the routes depend on."""
         if self._checked_index != self._store.now.index:
             self._checked_index = self._store.now.index
             is_outdated = any(self._inputs_of(handler) != inputs for handler, inputs in self._inputs.items())
@@ -153,6 +160,7 @@ class ArgumentRouter:
                 self._routes.clear()
 
     def _cached_route(self, task: Task) -> Route | None:
+        """Return the route of a task whose handler `is_mixed`. Its arguments are decoded only the first time."""
         self._drop_outdated_routes()
         key = _cache_key(task)
         if key not in self._routes:
@@ -163,7 +171,9 @@ class ArgumentRouter:
         return self._routes[key]
 
     def _inputs_of(self, handler: str) -> tuple[object, ...]:
-        record, rollout = self._store.handlers.records[handler], self._store.rollouts.records.get(handler)
+        """Return the state that determines the routes of a handler's tasks, in order to compare it later."""
+        record = self._store.handlers.records[handler]
+        rollout = self._store.rollouts.records.get(handler)
         peers = {peer: session.info for peer, session in self._store.sessions.records.items()}
         inputs = (record.declared, dict(record.differing), peers)
         if rollout is None:
@@ -171,15 +181,19 @@ class ArgumentRouter:
         return *inputs, rollout.state, rollout.old, rollout.new, rollout.share, rollout.namespaces, rollout.peers
 
     def _serving(self, handler: str) -> list[PeerSession]:
+        """List the sessions of the peers that have a handler, sorted by peer."""
         sessions = self._store.sessions.records
         return [sessions[peer] for peer in sorted(sessions) if handler in sessions[peer].info.handlers]
 
     def _compute_route(self, record: HandlerRecord, task: Task) -> Route | None:
-        store, args = self._store, task.current_args
+        """Return the peers that accept a task's arguments, or None if no known code does."""
+        store = self._store
+        args = task.current_args
         serving = self._serving(record.name)
         with_version = [session.peer for session in serving if has_version(store, session, task)]
         versions = {peer: version_for(store, task, peer) for peer in with_version}
         route = {peer: "" for peer in with_version if _accepts(record.declaration_on(peer), versions[peer], args)}
+        # The version that the rollout selects rejects the arguments everywhere, so try its other version.
         if not route and with_version:
             route = {
                 session.peer: version
@@ -187,12 +201,14 @@ class ArgumentRouter:
                 for version in allowed_versions(store, task, session)
                 if _accepts(record.declaration_on(session.peer), version, args)
             }
+        # An empty route makes the task wait for a peer with the latest code, which would accept it.
         if route or _accepts(record.declared, version_for(store, task, ""), args):
             return route
         return None
 
 
 def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
+    """Return a key that changes whenever the handler, version or arguments of a task may have changed."""
     if task.runtime is None:
         return task.id, False, 0
     # A workflow's version and arguments change when it starts and restarts.

@@ -29,6 +29,7 @@ from quorate.scheduling.model.failures import (
     name_failure_group,
     was_retried,
 )
+from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TERMINAL_STATES, Ms, State, Task, TaskId
 
 QueueAddress = tuple[str, str]
@@ -95,6 +96,7 @@ def queue_counts(store: Store) -> Iterator[tuple[QueueAddress, State, int]]:
     """Yield the number of unfinished tasks in each queue and state."""
     for namespace, found in store.namespace_counts.items():
         for key, count in found.by_queue.items():
+            # The key is the name of the state followed by that of the queue.
             state = next(state for state in LIVE_STATES if key.startswith(state))
             yield (namespace, key[len(state) :]), state, count
 
@@ -114,6 +116,7 @@ class CallFilter(msgspec.Struct, frozen=True):
     error: str | None = None
 
     def matches(self, task: Task) -> bool:
+        """Return whether each given criterion is met by the task itself or by one of the calls that made it fail."""
         calls = (describe_as_call(task), *failed_calls_of(task), *list_skip_causes(task))
         return (
             self.handler in (None, *[call.handler for call in calls])
@@ -193,6 +196,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         return self.workflows and not (self.handler or self.awaiting or self.parent or self.root or self.ids)
 
     def matches_wait(self, task: Task, record: WorkflowRecord | None) -> bool:
+        """Return whether a task, whose journal has `record`, meets the criteria `waiting` and `awaiting`."""
         if self.waiting and not is_waiting(task, record):
             return False
         return self.awaiting is None or (record is not None and self.awaiting in record.awaited_signals)
@@ -218,8 +222,11 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         )
 
     def _matches_extended(self, task: Task) -> bool:
-        options, labels = task.options, task.labels or {}
-        submitted_ms, ended_ms = task.submitted_stamp >> 16, task.ended_stamp >> 16
+        """Return whether a task meets the criteria that a simple filter does not have."""
+        options = task.options
+        labels = task.labels or {}
+        submitted_ms = wall_ms_of(task.submitted_stamp)
+        ended_ms = wall_ms_of(task.ended_stamp)
         parent, root = (None, None) if task.lineage is None else task.lineage.visible_in(self.lineage_scope)
         role = "" if task.runtime is None else task.runtime.workflow_role
         if self.workflows and (not role or (role == "child" and self.omits_child_workflows)):
@@ -242,6 +249,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         )
 
     def _matches_failure_group(self, task: Task) -> bool:
+        """Return whether a task is an open failure in the selected group, or was skipped for one."""
         if not (group := failure_group_of(task)):
             return False
         if self.failure_group in (None, group):
@@ -251,6 +259,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
 
 
 def _contains_text(task: Task, text: str) -> bool:
+    """Return whether a text occurs in one of the fields that `TaskFilter.search` covers."""
     return (
         text in task.handler
         or text in task.key
@@ -297,6 +306,7 @@ def select_newest(
 
 
 def _candidates(store: Store, task_filter: TaskFilter, below: int) -> Iterator[Task]:
+    """Iterate over the tasks with `seq < below`, newest first. Use an index if the filter names an ancestor."""
     if task_filter.parent is not None:
         seqs = store.graph.children.get(task_filter.parent)
     elif task_filter.root is not None:
@@ -314,9 +324,9 @@ def reason_of(store: Store, task: Task) -> str:
 
 
 def counts(store: Store) -> dict[str, dict[State, int]]:
-    """Count unfinished tasks by queue and state, omitting zero counts."""
+    """Count unfinished tasks by queue and state, in all namespaces together, omitting zero counts."""
     by_queue: dict[str, dict[State, int]] = {}
-    for (_, queue), state, count in sorted(queue_counts(store), key=lambda item: item[1] + item[0][1]):
+    for state, queue, count in sorted((state, queue, count) for (_, queue), state, count in queue_counts(store)):
         states = by_queue.setdefault(queue, {})
         states[state] = states.get(state, 0) + count
     return by_queue

@@ -51,16 +51,20 @@ class WorkflowQueries:
         return (record := self.get(task)) is not None and record.next_number > 0
 
     def is_declared(self, handler: str) -> bool:
+        """Return whether the latest declaration of a handler is that of a workflow."""
         return self._store.is_workflow(handler)
 
     def failed_dependencies(self, task: TaskId) -> tuple[TaskId, ...]:
+        """Return the dependencies that had no result when a workflow started."""
         record = journals.find_open(self._store, task)
         return () if record is None else record.failed_dependencies
 
     def read(self, task: TaskId, start: int = 0, limit_bytes: int = PAGE_BYTES) -> JournalPage:
         """Return about `limit_bytes` of a journal, from position `start`. A missing journal is empty."""
-        store, record = self._store, self.get(task) or WorkflowRecord(task)
+        store = self._store
+        record = self.get(task) or WorkflowRecord(task)
         is_full = journals.used_fraction(store, record) >= 1
+        # This is the number of entries that calls may still add. Signals and observations do not count.
         room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals + record.observations
         try:
             entries = tuple(journals.read(store, record, start, limit_bytes))

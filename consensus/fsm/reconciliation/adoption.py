@@ -25,10 +25,11 @@ def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
     outcomes = [op for op in offline_result.ops if isinstance(op, SetResult | SetError)]
     if len(outcomes) != 1 or not offline_result.attempts:
         return None
-    others = [op for op in offline_result.ops if op is not outcomes[0]]
-    if any(not isinstance(op, effects.Operation) for op in others):
-        return None
-    return None if others and isinstance(outcomes[0], SetError) else outcomes[0]
+    (outcome,) = outcomes
+    others = [op for op in offline_result.ops if op is not outcome]
+    if isinstance(outcome, SetError):
+        return None if others else outcome  # A failed attempt commits no side effects.
+    return outcome if all(isinstance(op, effects.Operation) for op in others) else None
 
 
 def admit(store: Store, new: NewTask) -> Task:
@@ -61,6 +62,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
         failures.succeed(store, task, outcome.result)
     else:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
+    # The task will run again, and the stamp must not describe that attempt.
     if task.runtime is not None and task.id in store.tasks.records:
         task.runtime.island_stamp = 0
 
@@ -84,9 +86,11 @@ def revive(store: Store, task: Task) -> None:
 
 
 def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
+    """Make the attempt from a minority partition the running attempt of its task, in place of any other."""
     transitions.keep_until_stopped(store, task, needs_stack=False)
     transitions.stop(store, task)
     store.timers.stop_expiry(task)
+    # The uploaded attempt has run the task's own handler, which may have another throttle.
     if task.is_in_failure_handler:
         store.throttle_index.adjust(task, -1)
         runtime_of(task).clear_failure()
@@ -95,11 +99,16 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
     # If the first attempt has a fencing token, it started before the network partition and is already counted.
     attempts = task.started_attempts + offline_result.attempts - (1 if offline_result.fence else 0)
-    task.attempt, task.delegated = max(task.attempt, attempts), False
+    task.attempt = max(task.attempt, attempts)
+    task.delegated = False
     task.failures += offline_result.attempts - 1
-    task.state, task.reason, task.pending_dependencies = RUNNING, "", 0
-    task.peer, task.incarnation = offline_result.peer, 0
-    task.fence, task.started_stamp = now.fence, offline_result.started_stamp
+    task.state = RUNNING
+    task.reason = ""
+    task.pending_dependencies = 0
+    task.peer = offline_result.peer
+    task.incarnation = 0
+    task.fence = now.fence
+    task.started_stamp = offline_result.started_stamp
     runtime_of(task).island_stamp = max(1, offline_result.ended_stamp)
     store.enter(task)
     transitions.adjust_running(store, task.peer, 1)

@@ -48,7 +48,8 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
 
     Its handler receives the majority's result as the keyword argument `cluster` and the minority's result as `island`.
     """
-    task, options = current_task(store, conflict), conflict.options
+    task = current_task(store, conflict)
+    options = conflict.options
     if task is None or options is None or not options.merge:
         _escalate(store, conflict, coded("conflict.no_merge_handler"))
         return
@@ -79,7 +80,8 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
 
     A `$result` reference to the original task in the compensation's arguments resolves to the minority side's result.
     """
-    offline_result, spec = conflict.offline_result, None if conflict.options is None else conflict.options.compensation
+    offline_result = conflict.offline_result
+    spec = None if conflict.options is None else conflict.options.compensation
     if offline_result is None or spec is None:
         _escalate(store, conflict, coded("conflict.no_compensation"))
         return
@@ -114,6 +116,7 @@ def _store_result(store: Store, result: bytes | None) -> TaskId:
 
 
 def _new_id(store: Store) -> TaskId:
+    """Return an unused ID in this shard for a task that the state machine creates itself."""
     store.now.reconciled += 1
     numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
     task = ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
@@ -122,6 +125,7 @@ def _new_id(store: Store) -> TaskId:
 
 
 def _submit(store: Store, new: NewTask, parent: Task | None) -> None:
+    """Create a merge or compensation task. No limit applies, because a conflict cannot be rejected."""
     plan = SubmissionPlan(ids=[new.id], new={new.id: new}, after={new.id: new.after})
     apply_submission(store, plan, None if parent is None else lineage_below(parent))
 
@@ -136,7 +140,9 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     This is called when the conflict is created. If the policy needs the outcome of an attempt that is still running in
     the cluster, it is called again when the task ends.
     """
-    island, cluster, rule = conflict.island, conflict.cluster, conflict.rule
+    island = conflict.island
+    cluster = conflict.cluster
+    rule = conflict.rule
     if not _may_have_effects(island):
         conflicts.settle(store, conflict, "cluster")
     elif rule == "ask":
@@ -154,27 +160,32 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
 
 
 def _escalate(store: Store, conflict: ConflictRecord, detail: Message) -> None:
+    """Leave a conflict to an operator."""
     conflicts.set_phase(store, conflict, "needs_intervention", detail=detail)
 
 
 def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: ConflictSide) -> None:
-    if rule != "merge":
-        ends = [(side.ended_stamp, side.peer) for side in (conflict.island, cluster)]
-        wins = ends[0] > ends[1] if rule == "keep_latest" else ends[0] < ends[1]
-        if wins:
-            accept_island_result(store, conflict)
+    """Decide a conflict in which both sides have ended, and neither has failed."""
+    if rule == "merge":
+        if cluster.state is CANCELLED:  # The cluster has no result to merge.
+            conflicts.settle(store, conflict, "cluster", coded("conflict.cancelled"))
         else:
-            conflicts.settle(store, conflict, "cluster")
-    elif cluster.state is CANCELLED:
-        conflicts.settle(store, conflict, "cluster", coded("conflict.cancelled"))
+            merge(store, conflict)
+        return
+    island_end = (conflict.island.ended_stamp, conflict.island.peer)
+    cluster_end = (cluster.ended_stamp, cluster.peer)
+    has_island_won = island_end > cluster_end if rule == "keep_latest" else island_end < cluster_end
+    if has_island_won:
+        accept_island_result(store, conflict)
     else:
-        merge(store, conflict)
+        conflicts.settle(store, conflict, "cluster")
 
 
 def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
     """Return whether the policy is `keep_majority` and the task has ended on the majority side of the partition."""
     if conflict.rule != "keep_majority" or conflict.cluster is None or conflict.cluster.state not in TERMINAL_STATES:
         return False
+    # If the task's outcome came from another minority partition, neither side is the majority.
     task = current_task(store, conflict)
     return task is None or task.runtime is None or not task.runtime.island_stamp
 
@@ -193,6 +204,7 @@ def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
     if conflict.task in store.tasks.records or conflict.task in store.history.tombstones.records:
         return store.find_task(conflict.task)
     task = unpack_task(conflict.record) if conflict.record else None
+    # A task cannot be revived if a newer one has taken its idempotency key.
     if task is None or is_purged(store, task.end_seq) or (task.key and (task.namespace, task.key) in store.tasks.keys):
         return None
     return task
@@ -257,6 +269,7 @@ def _decide_again(store: Store, conflict: ConflictRecord, ended: Task) -> None:
 def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None:
     """Replace a task's result with the merged result, provided that the task has not changed since the merge began."""
     task = current_task(store, conflict)
+    # If the task was purged, `_replace_result` settles the conflict and says so.
     if task is None or task.end_seq == conflict.merge_base:
         ops = (SetResult(merged.result or b"null"),)
         result = OfflineResult(conflict.task, None, 0, merged.peer, 1, merged.started_stamp, merged.ended_stamp, ops)
@@ -277,6 +290,7 @@ RESOLUTIONS: dict[str, tuple[Outcome, Callable[[Store, ConflictRecord], None]]] 
 
 
 def resolve(store: Store, command: ResolveConflict) -> Done:
+    """Apply an operator's resolution of a conflict, and return its phase and outcome. Repeating it is harmless."""
     conflict = store.reconciliation.conflicts.records.get(command.conflict)
     if conflict is None:
         raise Rejection("not_found.conflict", conflict=command.conflict)
@@ -294,6 +308,7 @@ def resolve(store: Store, command: ResolveConflict) -> Done:
 
 
 def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> None:
+    """Reject a resolution that is not possible for a conflict."""
     options = conflict.options or conflicts.DEFAULT_OPTIONS
     if command.resolution == "island" and conflict.offline_result is not None:
         _replaceable_task(store, conflict, conflict.offline_result)

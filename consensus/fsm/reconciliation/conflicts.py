@@ -45,6 +45,7 @@ class TaskMatch(msgspec.Struct, frozen=True):
 
 
 def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
+    """Find the task of an uploaded result, and decide whether the result is new, repeated or in conflict."""
     task = _task_of(store, offline_result)
     if task is None:
         # Some tombstones hold only a result for dependents, without the task record.
@@ -80,6 +81,7 @@ def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
 
 
 def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
+    """Return the task of an uploaded result, from the replicated state or else from the uploader's history."""
     task = id_of(store, offline_result)
     return (None if task is None else store.find_task(task)) or _from_history(store, offline_result)
 
@@ -91,7 +93,8 @@ def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
     """
     if not offline_result.record:
         return None
-    task, new = unpack_task(offline_result.record), offline_result.new
+    task = unpack_task(offline_result.record)
+    new = offline_result.new
     if task.state not in TERMINAL_STATES or not is_plausible(store, task):
         return None
     is_same_key = new is not None and bool(new.key) and (task.namespace, task.key) == (new.namespace, new.key)
@@ -99,15 +102,18 @@ def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
 
 
 def _cause_of(task: Task) -> Cause:
+    """Return why a result conflicts with a task that has ended."""
     if task.state is not State.CANCELLED:
         return "ended"
     return "deadline" if task.reason == DEADLINE else "cancelled"
 
 
 def _is_end_of(task: Task, offline_result: OfflineResult) -> bool:
+    """Return whether an uploaded attempt is the one with which a task has already ended."""
     runtime = task.runtime
     if runtime is not None and runtime.island_stamp:
         return runtime.island_stamp == max(1, offline_result.ended_stamp) and task.peer == offline_result.peer
+    # The attempt began before the partition, and its `Finish` may have committed without the peer learning of it.
     has_failed = any(isinstance(op, SetError) for op in offline_result.ops)
     expected = State.FAILED if has_failed else State.SUCCEEDED
     return bool(offline_result.fence) and task.fence == offline_result.fence and task.state is expected
@@ -131,6 +137,7 @@ def create(
     assert match.cause is not None
     store.now.reconciled += 1
     task = match.task
+    # The cluster's record identifies the task best, but the options are those with which the uploaded attempt ran.
     known = task if task is not None else offline_result.new
     submitted = offline_result.new or task
     options = (submitted and submitted.options and submitted.options.partition) or DEFAULT_OPTIONS
@@ -162,16 +169,23 @@ def set_phase(
 ) -> None:
     """Move a conflict to another phase, optionally waiting for the task `awaits` to end."""
     with store.reconciliation.conflicts.edit(conflict):
-        conflict.phase, conflict.awaits, conflict.detail = phase, awaits, detail
+        conflict.phase = phase
+        conflict.awaits = awaits
+        conflict.detail = detail
 
 
 def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: Detail = "") -> None:
     """Record a conflict's outcome and discard the data that was retained to resolve it."""
     with store.reconciliation.conflicts.edit(conflict):
-        conflict.phase, conflict.awaits, conflict.detail = "settled", NO_TASK, detail
-        conflict.outcome, conflict.settled_stamp = outcome, store.now.stamp
+        conflict.phase = "settled"
+        conflict.awaits = NO_TASK
+        conflict.detail = detail
+        conflict.outcome = outcome
+        conflict.settled_stamp = store.now.stamp
         conflict.until = store.now.elapsed + store.bounds.history_ms
-        conflict.offline_result, conflict.record, conflict.options = None, b"", None
+        conflict.offline_result = None
+        conflict.record = b""
+        conflict.options = None
     if (episode := store.reconciliation.episodes.records.get(conflict.episode)) is not None:
         episodes.count_open_conflicts(store, episode, -1)
 
@@ -179,7 +193,8 @@ def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: Det
 def update_cluster_side(store: Store, conflict: ConflictRecord, task: Task) -> None:
     """Update a conflict with the cluster's latest outcome of the task."""
     with store.reconciliation.conflicts.edit(conflict):
-        conflict.cluster, conflict.record = cluster_side(task), encode(task)
+        conflict.cluster = cluster_side(task)
+        conflict.record = encode(task)
 
 
 def record_ended_tasks(store: Store) -> None:
@@ -203,7 +218,9 @@ def next_expiry(store: Store, timer: tuple[int, int]) -> int:
 
 def expire(store: Store, timer: tuple[int, int]) -> None:
     """Delete a settled conflict. An early deletion is counted, because the conflict has the losing side's result."""
-    if store.reconciliation.conflicts.drop(timer[1]).until > store.now.elapsed:
+    _, number = timer
+    conflict = store.reconciliation.conflicts.drop(number)
+    if conflict.until > store.now.elapsed:
         store.now.conflicts_expired_early += 1
 
 
@@ -219,6 +236,7 @@ def cluster_side(task: Task) -> ConflictSide:
 
 
 def _island_side(offline: OfflineResult) -> ConflictSide:
+    """Summarize an uploaded result for a conflict record."""
     outcome = outcome_of(offline)
     attempt = (offline.peer, offline.attempts, offline.started_stamp, max(1, offline.ended_stamp))
     if isinstance(outcome, SetResult):
@@ -229,8 +247,10 @@ def _island_side(offline: OfflineResult) -> ConflictSide:
 class ReconciliationQueries:
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._episodes, self._conflicts = store.reconciliation.episodes.records, store.reconciliation.conflicts.records
-        self.episode, self.conflict = self._episodes.get, self._conflicts.get
+        self._episodes = store.reconciliation.episodes.records
+        self._conflicts = store.reconciliation.conflicts.records
+        self.episode = self._episodes.get
+        self.conflict = self._conflicts.get
 
     def latest_partition_ms(self, peer: str) -> int:
         """Return the start time of the latest network partition that a peer has reported, or 0 if there is none."""

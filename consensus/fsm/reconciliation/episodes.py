@@ -20,6 +20,7 @@ def check_capacity(store: Store) -> None:
 
 
 def begin(store: Store, episode: PartitionEpisode) -> ReconciliationRecord:
+    """Create the record of a network partition, when its first results are uploaded."""
     store.now.reconciled += 1
     record = ReconciliationRecord(episode, store.now.reconciled, store.now.stamp)
     store.reconciliation.episodes.put(record)
@@ -33,9 +34,11 @@ def count_open_conflicts(store: Store, record: ReconciliationRecord, change: int
     """
     with store.reconciliation.episodes.edit(record):
         record.open += change
-        record.settled_stamp = record.until = 0
+        record.settled_stamp = 0
+        record.until = 0
         if record.uploaded_stamp and not record.open:
-            record.settled_stamp, record.until = store.now.stamp, store.now.elapsed + store.bounds.history_ms
+            record.settled_stamp = store.now.stamp
+            record.until = store.now.elapsed + store.bounds.history_ms
 
 
 def next_expiry(store: Store, timer: tuple[int, ...]) -> int:

@@ -22,10 +22,16 @@ from quorate.consensus.protocol.commands.reconciliation import OfflineResult, Re
 
 
 def reconcile(store: Store, command: Reconcile) -> Done:
+    """Apply the results of an upload that are new, and return what became of each result.
+
+    If a result must be rejected after others were applied, the command ends early instead. The peer then uploads the
+    rest again.
+    """
     episode = store.reconciliation.episodes.records.get((command.episode.peer, command.episode.started_ms))
     uploaded = 0 if episode is None else episode.uploaded
     if command.first > uploaded:
         raise Rejection("gap", field="first", first=command.first, received=uploaded)
+    # The peer may repeat results whose acknowledgement it has missed.
     fresh = command.results[uploaded - command.first :]
     if any(outcome_of(offline_result) is None for offline_result in fresh):
         raise Rejection("malformed.offline_outcome", field="results")
@@ -48,6 +54,7 @@ def reconcile(store: Store, command: Reconcile) -> Done:
         episode.episode = command.episode
     if command.last and not episode.uploaded_stamp:
         episode.uploaded_stamp = store.now.stamp
+        # This closes the record if no conflict is open.
         episodes.count_open_conflicts(store, episode, 0)
     return Done(outcomes)
 
@@ -59,6 +66,7 @@ def _is_foreign(store: Store, offline_result: OfflineResult) -> bool:
 
 
 def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: OfflineResult) -> str:
+    """Apply one uploaded result, and return the word that describes what became of it."""
     if _is_foreign(store, offline_result):
         return "rejected"
     match = match_task(store, offline_result)
@@ -73,6 +81,7 @@ def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: 
         episode.joined += 1
         return "adopted"
     assert offline_result.new is not None
+    # The task has already run, so it is too late to reject it for a quota.
     if store.namespaces.records and rejection_of(namespaces.check_quotas, store, (offline_result.new,)):
         episode.over_quota += 1
     adopt(store, admit(store, offline_result.new), offline_result)
@@ -81,6 +90,7 @@ def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: 
 
 
 def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineResult) -> None:
+    """Reject a result that cannot be applied now, but that the peer can upload again later."""
     if conflicts.is_full(store):
         raise Rejection("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
     if offline_result.new is not None and not _is_foreign(store, offline_result):

@@ -29,6 +29,7 @@ class BacklogIndex:
         self.by_name: dict[int, LargeGroups[str, int]] = {}
 
     def adjust(self, waiting: BacklogSignal, change: int) -> None:
+        """Add a signal to the indexes of its backlog, or remove it."""
         self.numbers.adjust(waiting.backlog, waiting.number, change)
         if not waiting.signal.start:
             self.without_start.adjust(waiting.backlog, waiting.number, change)

@@ -61,6 +61,7 @@ class BlobPool:
         self._namespace_references: Counts[tuple[str, BlobId]] = Counts()
 
     def adjust(self, record: HistoryBlobs, change: int) -> None:
+        """Add or remove the references of one row. A blob's size counts once, however many rows refer to it."""
         namespace = record.rows[0].namespace
         self.rows.adjust(record.end_seq, change)
         self.by_namespace.adjust(namespace, record.end_seq, change)
@@ -114,6 +115,7 @@ class BlobIndex:
         return sorted(found)
 
     def adjust(self, record: BlobRecord, change: int) -> None:
+        """Add or remove a registered blob. One without references is due for deletion when its uploads expire."""
         self.size_bytes += change * size_of(record.id)
         self._namespace_bytes.adjust(namespace_of(record.id), change * size_of(record.id))
         self.unreferenced.include((record.until_elapsed, record.id), change > 0 and record.id not in self.references)
@@ -123,10 +125,12 @@ class BlobIndex:
         self._count_blobs(user, find_blobs(stored), change)
 
     def count_history(self, row: HistoryBlobs, change: int) -> None:
+        """Count or release the references of a row in the history."""
         self.pool_of(row.rows[0].is_failure).adjust(row, change)
         self._count_blobs(row.task, row.blobs, change)
 
     def _count_blobs(self, user: str, blobs: Iterable[BlobId], change: int) -> None:
+        """Count or release the references of a task or schedule, and keep `unreferenced` up to date."""
         for blob in blobs:
             self.references.adjust(blob, change)
             self._users.setdefault(blob, Counts()).adjust(user, change)

@@ -165,6 +165,7 @@ class ConflictIndex:
             self.closed_episodes.adjust((record.until, record.number, record.key), change)
 
     def adjust_conflict(self, conflict: ConflictRecord, change: int, *, is_awaited_live: bool) -> None:
+        """Add or remove a conflict. `is_awaited_live` says whether the task that it awaits is unfinished."""
         self.size += change * conflict.size
         if conflict.until:
             self.settled.adjust((conflict.until, conflict.number), change)

@@ -189,20 +189,25 @@ class LockIndex:
 
     def adjust_ticket(self, ticket: LockTicket, limit: int, change: int) -> None:
         """Add or remove a holder or waiter. `limit` is the number of permits of its lock or semaphore."""
-        address, number = ticket.address, ticket.number
+        address = ticket.address
+        number = ticket.number
         if ticket.fence:
             self.holders.adjust(address, number, change)
+            # A share of 0 means exclusive use, which takes all permits.
             self.taken.adjust(address, change * (ticket.share or limit))
         else:
             self.waiters.adjust(address, ticket.rank, change)
         self.addresses.include(address, self.is_in_use(address))
-        if ticket.hold_ms if ticket.fence else ticket.until:
+        # A holder without a hold limit still has the `until` of its wait, which no longer applies.
+        has_timer = ticket.hold_ms if ticket.fence else ticket.until
+        if has_timer:
             self.timeouts.adjust((ticket.until, number), change)
         self.ticket_counts.adjust((ticket.kind, ticket.fence > 0), change)
         self.by_identity.adjust(ticket.identity, number, change)
         self.parties.adjust(ticket.party, number, change)
         if ticket.is_revoked:
             self.revoked.adjust(ticket.lease, number, change)
+        # Only a request for several locks is listed.
         if ticket.first != number or ticket.remaining:
             self.by_request.adjust(ticket.first, number, change)
 

@@ -135,6 +135,7 @@ class HistoryIndex:
         return self._copied_floors
 
     def adjust(self, share: HistoryShare, change: int) -> None:
+        """Add a share to the totals, the expiry queue, the rankings and the floors, or remove it."""
         pool = self.pool_of(share.is_failure)
         pool.size_bytes += change * share.size_bytes
         pool.tasks += change * share.tasks

@@ -111,14 +111,17 @@ class ScheduleIndex:
         """The active schedules that wait for the leader to compute their next occurrence."""
 
     def adjust(self, schedule: ScheduleRecord, change: int) -> None:
+        """Add or remove a schedule, according to what must happen to it next."""
         if schedule.has_releasable_run and schedule.full_name not in self.runs:
             self.releasable.adjust(schedule.address, change)
         if schedule.paused:
             return
         if schedule.next_ms:
             self.due.adjust((schedule.next_ms, schedule.address), change)
+        elif schedule.problem:
+            self.stalled.adjust(schedule.address, schedule, change)
         else:
-            (self.stalled if schedule.problem else self.uncomputed).adjust(schedule.address, schedule, change)
+            self.uncomputed.adjust(schedule.address, schedule, change)
 
     def adjust_run(self, full_name: str, run: TaskId, change: int) -> None:
         """Add or remove one entry of `runs`. The schedule may have been deleted."""

@@ -31,6 +31,7 @@ def with_seq(value: int, seq: int) -> int:
 
 
 def seq_in(number: int) -> int:
+    """Return the `seq` of the task to which a sort key or a timer belongs."""
     return number & SEQ_MASK
 
 
@@ -64,8 +65,10 @@ def start_key(task: Task) -> int:
 
 def rank_offset_of(task: Task) -> int:
     """Return how far the `start_key` of a workflow or a child is below its `order_key`."""
-    is_urgent = task.deadline_ms and priority_offset_of(task) > 0
-    rank = 0 if is_urgent else task.start_rank or RANK_LIMIT
+    if task.deadline_ms and priority_offset_of(task) > 0:
+        rank = 0  # A near deadline goes before every rank.
+    else:
+        rank = task.start_rank or RANK_LIMIT
     return (RANK_LIMIT - rank) * RANK_UNIT
 
 
@@ -90,14 +93,18 @@ def priority_offset_of(task: Task) -> int:
     A priority plugin can set this offset. Otherwise it follows from the task's deadline, dependent tasks and failed
     attempts.
     """
-    options, runtime = task.options, task.runtime
+    options = task.options
+    runtime = task.runtime
     if options is not None and options.priority_offset_ms is not None:
         return options.priority_offset_ms
     return 0 if runtime is None else runtime.position.boost_ms
 
 
 def priority_in(key: int) -> int:
-    """Return the `sort_priority` of the task that has this `order_key` or `start_key`."""
+    """Return the `sort_priority` of the task that has this `order_key` or `start_key`.
+
+    A key is minus the priority times `PRIORITY_UNIT`, plus less than half a unit, so this rounds to the nearest unit.
+    """
     return -((key + PRIORITY_UNIT // 2) // PRIORITY_UNIT)
 
 
@@ -107,10 +114,12 @@ def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts])
     for keys in queues:
         if not keys.head or keys.bisect_left(_end_of(PROMOTED)) >= MAX_PROMOTED:
             continue
+        # The first task of each priority is its oldest, so the search jumps from one priority to the next.
         position = keys.bisect_left(_end_of(priority))
         while position < len(keys):
             first = keys[position]
             lower = priority_in(first)
+            # Without its priority, a key sorts by the time at which the task became ready.
             oldest = min(oldest, first + lower * PRIORITY_UNIT)
             position = keys.bisect_left(_end_of(lower))
     return None if oldest == limit else seq_in(oldest)

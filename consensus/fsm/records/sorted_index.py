@@ -50,6 +50,7 @@ class SortedIndex(Generic[T]):
         """Values greater than every value in `head`, or None if there are none."""
 
     def add(self, value: T) -> None:
+        """Insert a value. If `head` becomes too long, its upper half moves to the tail."""
         head = self.head
         if self._tail is not None and value > head[-1]:
             self._tail.add(value)
@@ -68,6 +69,7 @@ class SortedIndex(Generic[T]):
             self._tail = self._tail or None
             return
         del head[head.index(value, bisect_left(head, value))]
+        # Readers look only at `head`, so it may be empty only if the whole index is.
         if not head and self._tail is not None:
             head.extend([self._tail.pop(0) for _ in range(min(REFILL_SIZE, len(self._tail)))])
             self._tail = self._tail or None
@@ -90,12 +92,13 @@ class SortedIndex(Generic[T]):
         reverse: bool = False,
     ) -> Iterator[T]:
         """Iterate over the values between `minimum` and `maximum`. A bound of None is unlimited."""
-        head, (with_minimum, with_maximum) = self.head, inclusive
-        first = 0 if minimum is None else (bisect_left if with_minimum else bisect_right)(head, minimum)
-        stop = len(head) if maximum is None else (bisect_right if with_maximum else bisect_left)(head, maximum)
-        from_head, from_tail = head[first:stop], iter(())
-        if self._tail is not None:
-            from_tail = self._tail.irange(minimum, maximum, inclusive, reverse=reverse)
+        with_minimum, with_maximum = inclusive
+        find_first = bisect_left if with_minimum else bisect_right
+        find_stop = bisect_right if with_maximum else bisect_left
+        first = 0 if minimum is None else find_first(self.head, minimum)
+        stop = len(self.head) if maximum is None else find_stop(self.head, maximum)
+        from_head = self.head[first:stop]
+        from_tail = () if self._tail is None else self._tail.irange(minimum, maximum, inclusive, reverse=reverse)
         return chain(from_tail, reversed(from_head)) if reverse else chain(from_head, from_tail)
 
     def __getitem__(self, position: int) -> T:
@@ -197,6 +200,7 @@ class IdIndex:
         self._ids: list[list[TaskId]] = [[]]
 
     def get(self, number: int) -> TaskId | None:
+        """Return the task that has a number, or None."""
         chunk = bisect_right(self._bounds, number)
         numbers = self._numbers[chunk]
         position = bisect_right(numbers, number) - 1
@@ -230,13 +234,16 @@ class IdIndex:
             self._merge_with_next(chunk)
 
     def _split(self, chunk: int) -> None:
-        numbers, ids = self._numbers[chunk], self._ids[chunk]
+        """Divide a chunk into two halves."""
+        numbers = self._numbers[chunk]
+        ids = self._ids[chunk]
         middle = len(numbers) // 2
         self._bounds.insert(chunk, numbers[middle])
         self._numbers[chunk : chunk + 1] = numbers[:middle], numbers[middle:]
         self._ids[chunk : chunk + 1] = ids[:middle], ids[middle:]
 
     def _merge_with_next(self, chunk: int) -> None:
+        """Append the next chunk to a small one, and split the result if it is too large."""
         del self._bounds[chunk]
         self._numbers[chunk] += self._numbers.pop(chunk + 1)
         self._ids[chunk] += self._ids.pop(chunk + 1)

@@ -55,6 +55,7 @@ class StagingIndex:
             self.due.adjust((record.fence, record.parent), change)
 
     def adjust_task(self, staged: StagedTask, change: int) -> None:
+        """Add or remove a staged task, together with the dependencies, quota, throttle and key that it reserves."""
         task = staged.task
         self.by_parent.adjust(staged.parent, (staged.position, task.id), change)
         self.namespaces.adjust(task.namespace, change)
@@ -69,4 +70,5 @@ class StagingIndex:
                 del self.keys[name]
 
     def has_key(self, namespace: str, key: str) -> bool:
+        """Return whether a staged task has an idempotency key. Building the name is skipped if none has any."""
         return bool(self.keys and key) and name_submission(namespace, key) in self.keys

@@ -46,6 +46,7 @@ class UpdateIndex:
         self.pending: LargeGroups[TaskId, int] = LargeGroups()
 
     def adjust(self, update: UpdateRecord, change: int) -> None:
+        """Add or remove a pending update. It has two runs once a workflow has passed it on to its next run."""
         for run in {update.first_run, update.run}:
             self.by_key.adjust((run, update.key), update.number, change)
         if update.submission_digest is not None:

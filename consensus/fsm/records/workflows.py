@@ -98,6 +98,7 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
 
     @property
     def unread_signals(self) -> int:
+        """The number of signals in the journal and the backlog that the workflow has neither read nor passed on."""
         return max(0, self.signals - self.signals_passed_on - sum(self.signals_read.values())) + self.backlog_signals
 
 

@@ -72,6 +72,7 @@ def _read_arguments(record: bytes) -> bytes:
 
 
 def check_registered(store: Store, blobs: Iterable[BlobId]) -> None:
+    """Reject a command that refers to a blob which is unknown, or which a majority has yet to copy."""
     for blob in blobs:
         if blob not in store.blobs.records or store.blobs.records[blob].awaited:
             raise Rejection("unknown_blob", blob=blob)
@@ -79,27 +80,34 @@ def check_registered(store: Store, blobs: Iterable[BlobId]) -> None:
 
 def check_capacity(store: Store, namespace: str, size_bytes: int) -> None:
     """Reject a request if that many more bytes would exceed the cluster's limit or the namespace's quota."""
-    index, settings = store.blob_index, store.namespaces.records.get(namespace)
+    index = store.blob_index
+    settings = store.namespaces.records.get(namespace)
     if settings is not None and 0 < settings.blob_bytes < index.size_in(namespace) + size_bytes:
-        used, limit = index.size_in(namespace), settings.blob_bytes
+        used = index.size_in(namespace)
+        limit = settings.blob_bytes
         raise Rejection("quota.blobs", field="namespace", namespace=namespace, size=size_bytes, used=used, limit=limit)
     if index.size_bytes + size_bytes > store.bounds.blob_bytes:
         raise Rejection("blobs_full", size=size_bytes, limit=store.bounds.blob_bytes)
 
 
 def add(store: Store, command: AddBlobs) -> None:
+    """Register the blobs that a peer has received, or count another upload of those that exist."""
     sizes: Counter[str] = Counter()
     for blob in set(command.blobs) - store.blobs.records.keys():
         sizes[namespace_of(blob)] += size_of(blob)
+    # The last item has no namespace, and checks the total against the cluster's limit.
     for namespace, size_bytes in [*sorted(sizes.items()), ("", sizes.total())]:
         if size_bytes:
             check_capacity(store, namespace, size_bytes)
     for blob in command.blobs:
-        if (record := store.blobs.records.get(blob)) is None:
-            store.blobs.put(record := BlobRecord(blob, store.now.index, awaited=command.voters))
+        record = store.blobs.records.get(blob)
+        if record is None:
+            record = BlobRecord(blob, store.now.index, awaited=command.voters)
+            store.blobs.put(record)
+        elif record.awaited:
+            store.blobs.touch(blob)
+            record.awaited = command.voters  # The voters may have changed since the first upload.
         _count_upload(store, record, 1)
-        if record.awaited:
-            record.awaited = command.voters
     report(store, ReportBlobs(command.peer, command.disk, dict.fromkeys(command.blobs, True)))
 
 
@@ -119,9 +127,11 @@ def hasten_uploads(store: Store) -> None:
 
 
 def _count_upload(store: Store, record: BlobRecord, change: int) -> None:
+    """Add an upload, which keeps the blob for a while without a reference, or end one."""
     with store.blobs.edit(record):
         if change > 0:
-            record.uploads *= record.until_elapsed > store.now.elapsed  # Expired uploads no longer count.
+            if record.until_elapsed <= store.now.elapsed:
+                record.uploads = 0  # Expired uploads no longer count.
             record.until_elapsed = store.now.elapsed + UPLOAD_MS
         record.uploads += change
         if not record.uploads:
@@ -129,6 +139,7 @@ def _count_upload(store: Store, record: BlobRecord, change: int) -> None:
 
 
 def report(store: Store, command: ReportBlobs) -> None:
+    """Record which blobs a peer has or has lost. A new blob becomes usable once a majority of the voters has it."""
     for blob, is_held in command.held.items():
         if (record := store.blobs.records.get(blob)) is not None:
             store.blobs.touch(blob)
@@ -142,7 +153,9 @@ def report(store: Store, command: ReportBlobs) -> None:
 
 def delete(store: Store, timer: tuple[int, BlobId]) -> None:
     """Delete a blob to which nothing refers."""
-    store.output.changed_blobs.append(store.blobs.drop(timer[1]).id)
+    _, blob = timer
+    store.blobs.drop(blob)
+    store.output.changed_blobs.append(blob)
 
 
 def history_budget(store: Store, is_failure: bool) -> int:
@@ -154,6 +167,7 @@ def history_budget(store: Store, is_failure: bool) -> int:
 
 
 def _is_over_budget(store: Store, is_failure: bool) -> bool:
+    """Return whether a pool of the history must release blobs early. Its last row may always keep them."""
     pool = store.blob_index.pool_of(is_failure)
     return len(pool.rows) > 1 and pool.size_bytes > history_budget(store, is_failure)
 
@@ -174,11 +188,13 @@ def release(is_failure: bool, store: Store, end_seq: int) -> None:
         store.history.blob_rows.drop(end_seq)
         return
     pool = store.blob_index.pool_of(is_failure)
+    # Among namespaces of the same size, take the one with the oldest row.
     largest = max(pool.by_namespace, key=lambda name: (pool.namespace_bytes.get(name, 0), -pool.by_namespace[name][0]))
     record = store.history.blob_rows.drop(pool.by_namespace[largest][0])
     if retention.is_retained(store, record.rows[0]):
         retention.report_early_expiry(store, store.history.shares.records[is_failure, largest], 1, "blob_bytes")
     for footprint in record.rows:
         retention.delete_rows(store, footprint)
+    # The row is that of a task, whose archive may have a copy that refers to the blobs too.
     if record.rows[0].tasks:
         archive.drop_copy(store, record.task)

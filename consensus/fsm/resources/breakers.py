@@ -30,7 +30,8 @@ HEALTHY_RATE_DIVISOR = 2
 They count as healthy if their combined failure rate is below the breaker's threshold divided by this number.
 """
 
-SUCCEEDED, FAILED = WindowTotals(1, 0), WindowTotals(0, 1)
+SUCCEEDED = WindowTotals(1, 0)
+FAILED = WindowTotals(0, 1)
 
 
 def start_probe(store: Store, task: Task) -> None:
@@ -63,9 +64,12 @@ def _tripped_for(store: Store, task: Task) -> list[Breaker]:
 
 def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
     """Count an attempt in the circuit breakers of its handler and its peer. Call this before `task.peer` is cleared."""
-    rule, records, handler = store.bounds.peer_breaker, store.breakers.records, task.current_handler
+    rule = store.bounds.peer_breaker
+    records = store.breakers.records
+    handler = task.current_handler
     if totals.failed or ("handler", handler) in records:
         _update_breaker(store, "handler", handler, task.fence, totals)
+    # Any failure makes all peers count their outcomes for a while, so that they can be compared.
     if rule is not None and totals.failed:
         _set_due(store, _get_or_create(store, "peers", "", rule), store.now.elapsed + rule.window_ms)
     if ALL_PEERS in records or ("peer", task.peer) in records:
@@ -73,7 +77,9 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
 
 
 def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, totals: WindowTotals) -> None:
+    """Count the outcome of the attempt with the token `fence` in one breaker, and open or close it."""
     rule = rule_of(store, kind, name)
+    # The breaker has been removed from the configuration.
     if rule is None:
         if (kind, name) in store.breakers.records:
             store.breakers.drop((kind, name))
@@ -112,8 +118,10 @@ def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule
 
 
 def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
+    """Add an outcome to the window of a closed breaker, and keep its record for as long as the window needs it."""
     elapsed = store.now.elapsed
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
+    # The records of all peers expire together with the marker, so that they cover the same period.
     marker = store.breakers.records.get(ALL_PEERS) if breaker.kind == "peer" else None
     if marker is None:
         if totals.failed or breaker.kind == "peer":
@@ -123,14 +131,19 @@ def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
 
 
 def _should_open(store: Store, breaker: Breaker) -> bool:
-    elapsed, rule = store.now.elapsed, breaker.rule
+    """Return whether a closed breaker has seen too many failures. A peer's opens only if the others are healthy."""
+    elapsed = store.now.elapsed
+    rule = breaker.rule
     is_failing = should_trip(rule, window_totals(breaker.slots, rule, elapsed))
     if not is_failing or breaker.kind != "peer":
         return is_failing
     others = [store.breakers.records.get(("peer", peer)) for peer in store.sessions.records if peer != breaker.name]
     totals = [window_totals(other.slots, other.rule, elapsed) for other in others if other is not None]
-    succeeded, failed = sum([other.succeeded for other in totals]), sum([other.failed for other in totals])
-    return succeeded >= rule.failures and failed * 100 * HEALTHY_RATE_DIVISOR < rule.percent * (succeeded + failed)
+    succeeded = sum([other.succeeded for other in totals])
+    failed = sum([other.failed for other in totals])
+    has_enough_successes = succeeded >= rule.failures
+    has_low_failure_rate = failed * 100 * HEALTHY_RATE_DIVISOR < rule.percent * (succeeded + failed)
+    return has_enough_successes and has_low_failure_rate
 
 
 def on_timer(store: Store, breaker: Breaker) -> None:
@@ -143,9 +156,13 @@ def on_timer(store: Store, breaker: Breaker) -> None:
 
 
 def _set_state(store: Store, breaker: Breaker, state: BreakerState, due: int) -> None:
+    """Open a breaker or make it half-open. Its window and its probes start afresh."""
     with store.breakers.edit(breaker):
-        breaker.state, breaker.since = state, store.now.stamp
-        breaker.slots, breaker.probe_fences, breaker.probes_passed = [], [], 0
+        breaker.state = state
+        breaker.since = store.now.stamp
+        breaker.slots = []
+        breaker.probe_fences = []
+        breaker.probes_passed = 0
     _set_due(store, breaker, due)
 
 
@@ -180,4 +197,5 @@ def blocks(store: Store, kind: BreakerKind, name: str) -> bool:
     breaker = store.breaker_index.tripped.get((kind, name))
     if breaker is None:
         return False
+    # A half-open breaker admits no more attempts than it still needs as probes.
     return breaker.state == "open" or len(breaker.probe_fences) + breaker.probes_passed >= breaker.rule.probes

@@ -18,12 +18,13 @@ def record_build(store: Store, peer: str, build: str) -> None:
     now = store.now
     if now.peer_builds.get(peer, "") == build:
         return
-    if len(now.peer_builds) > MAX_MEMBERS:
+    if len(now.peer_builds) > MAX_MEMBERS:  # Peers that have left the cluster would otherwise stay forever.
         now.peer_builds = {name: known for name, known in now.peer_builds.items() if name in store.sessions.records}
     now.peer_builds = {**now.peer_builds, peer: build}
     if build not in now.builds:
         unused = [known for known in now.builds if known not in now.peer_builds.values()]
-        now.builds = (*[known for known in now.builds if known not in unused[:-MAX_UNUSED_BUILDS]], build)
+        forgotten = unused[:-MAX_UNUSED_BUILDS]
+        now.builds = (*[known for known in now.builds if known not in forgotten], build)
 
 
 def rank_build(build: str, history: Sequence[str]) -> tuple[list[int], int]:
@@ -33,10 +34,12 @@ def rank_build(build: str, history: Sequence[str]) -> tuple[list[int], int]:
 
 def skips_release(build: str, other: str) -> bool:
     """Return whether two builds of one major version have a minor release between them."""
-    first, second = _parse_release(build), _parse_release(other)
+    first = _parse_release(build)
+    second = _parse_release(other)
     return min(len(first), len(second)) > 1 and first[0] == second[0] and abs(first[1] - second[1]) > 1
 
 
 def _parse_release(build: str) -> list[int]:
+    """Return the numbers at the start of a build's name, such as `[1, 2, 0]` for `1.2.0+abc`."""
     release = _RELEASE.match(build)
     return [int(part) for part in release[0].split(".")] if release else []

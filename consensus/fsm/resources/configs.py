@@ -11,6 +11,7 @@ from quorate.scheduling.model.configs import CONFIGS_MAX, NAME_CHARS_MAX, TaskCo
 
 
 def put(store: Store, command: PutConfig) -> Done:
+    """Create or replace a config, and return its version."""
     known = store.configs.records.get(command.name)
     version = known.version if known is not None else 0
     if command.expect is not None and command.expect != version:
@@ -24,6 +25,7 @@ def put(store: Store, command: PutConfig) -> Done:
     if known is not None and known.config == command.config:
         return Done([str(version)])  # An unchanged config keeps its version.
     now = store.now
+    # The log index keeps a config that is deleted and created again from repeating a version.
     record = TaskConfigRecord(command.name, max(now.index, version + 1), command.config, now.stamp, command.principal)
     store.configs.put(record)
     return Done([str(record.version)])

@@ -24,6 +24,7 @@ REVOKED_DIGEST = bytes(DIGEST_BYTES)
 
 
 def create(store: Store, command: CreateJoinToken) -> Done:
+    """Store a join token, delete those past their retention, and return the Unix time at which the new one expires."""
     if command.name in store.join_tokens.records:
         raise Rejection("join_token_exists", field="name", name=command.name)
     expired = [name for name, known in store.join_tokens.records.items() if known.until_age + RETENTION_MS <= store.age]
@@ -38,6 +39,7 @@ def create(store: Store, command: CreateJoinToken) -> Done:
 
 
 def revoke(store: Store, command: RevokeJoinToken) -> None:
+    """Delete a join token or, if the command names a peer, only stop that peer from repeating its join."""
     token = store.join_tokens.records.get(command.name)
     if token is None or (command.peer and command.peer not in token.joined):
         raise Rejection("unknown_join_token", field="token")
@@ -48,9 +50,11 @@ def revoke(store: Store, command: RevokeJoinToken) -> None:
 
 
 def join(store: Store, command: Join) -> Done:
+    """Admit a peer with a token, and return its ID and role."""
     token = store.join_tokens.records.get(command.name)
     if token is None or not compare_digest(token.secret, command.secret):
         raise Rejection("unknown_join_token", field="token")
+    # A peer that has missed the answer repeats its request, perhaps after the token has expired.
     for peer, joiner in token.joined.items():
         if compare_digest(joiner, command.joiner) and token.until_age + RETENTION_MS > store.age:
             return Done([peer, token.role])

@@ -7,6 +7,8 @@ Invariants:
   batch.
 """
 
+from collections import Counter
+
 import msgspec
 from msgspec.structs import replace
 
@@ -32,6 +34,7 @@ class KvChanges(msgspec.Struct):
 
 
 def change(store: Store, command: ChangeValue) -> Done:
+    """Apply a client's write. The result has the new version, or "" after a deletion, and a counter's new value."""
     changes = plan_changes(store, [command.change])
     apply_changes(store, changes, "", command.principal)
     (record,) = changes.after.values()
@@ -54,7 +57,8 @@ def plan_changes(store: Store, writes: list[Change]) -> KvChanges:
         old = changes.after.get(key, store.values.records.get(key))
         new = changes.after[key] = _put(store, write) if isinstance(write, PutValue) else _increment(old, write)
         changes.versions += 1
-        new.version, new.stamp = store.now.version + changes.versions, store.now.stamp
+        new.version = store.now.version + changes.versions
+        new.stamp = store.now.stamp
     _check_limits(store, changes)
     return changes
 
@@ -65,16 +69,22 @@ def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -
     for key, new in changes.after.items():
         old = store.values.records.get(key)
         if new is not None:
-            new.task, new.principal = task, principal
+            new.task = task
+            new.principal = principal
             store.values.put(new)
             _emit(store, "put", new)
+            # The overwritten entry may have been the last thing that an ended session owned.
             store.leases.drop_session_if_drained("" if old is None else old.session)
         elif old is not None:
             delete(store, old, "deleted")
 
 
 def _put(store: Store, change: PutValue) -> KvRecord:
-    namespace, key, size, limit = change.namespace, change.key, len(change.value), store.bounds.kv_value_bytes
+    """Validate a write and return its record, whose version and author the caller fills in."""
+    namespace = change.namespace
+    key = change.key
+    size = len(change.value)
+    limit = store.bounds.kv_value_bytes
     if size > limit:
         raise Rejection("value_too_large", field="value", key=key, namespace=namespace, size=size, limit=limit)
     if change.session:
@@ -90,6 +100,7 @@ def delete(store: Store, old: KvRecord, kind: str = "expired") -> None:
 
 
 def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord:
+    """Return the record of a counter after an increment. A missing counter starts at 0."""
     old = old or KvRecord(change.namespace, change.key, b"0", 0, 0, "", "")
     digits = old.value.removeprefix(b"-")
     if not digits.isdigit() or len(digits) > len(str(COUNTER_MAX)):
@@ -101,9 +112,11 @@ def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord:
 
 
 def _check_version(store: Store, change: Change) -> None:
+    """Reject a conditional write if the key has another version than expected. A missing key has version 0."""
     if isinstance(change, IncrementValue) or change.expect is None:
         return
-    namespace, key = change.namespace, change.key
+    namespace = change.namespace
+    key = change.key
     record = store.values.records.get((namespace, key))
     if (version := 0 if record is None else record.version) != change.expect:
         raise Rejection(
@@ -116,12 +129,16 @@ def _check_limits(store: Store, changes: KvChanges) -> None:
 
     Deleting keys and shrinking values is always allowed.
     """
-    bounds, more_bytes = store.bounds, 0
-    more_keys: dict[str, int] = {}
-    for key, new in changes.after.items():
-        old = store.values.records.get(key)
-        more_bytes += (0 if new is None else new.size) - (0 if old is None else old.size)
-        more_keys[key[0]] = more_keys.get(key[0], 0) + (new is not None) - (old is not None)
+    more_bytes = 0
+    more_keys = Counter[str]()
+    for (namespace, key), new in changes.after.items():
+        if (old := store.values.records.get((namespace, key))) is not None:
+            more_bytes -= old.size
+            more_keys[namespace] -= 1
+        if new is not None:
+            more_bytes += new.size
+            more_keys[namespace] += 1
+    bounds = store.bounds
     for namespace, more in sorted(more_keys.items()):
         if more > 0 and len(store.values.keys.get(namespace, ())) + more > bounds.kv_keys:
             raise Rejection("too_many_values", field="key", namespace=namespace, limit=bounds.kv_keys)

@@ -38,14 +38,18 @@ def set_namespace(store: Store, command: SetNamespace) -> None:
         return
     if known is None and len(store.namespaces.records) >= MAX_NAMESPACES:
         raise Rejection("too_many_namespaces", limit=MAX_NAMESPACES)
-    burst, queues = command.burst or command.rate, dict(sorted(command.queues.items()))
+    burst = command.burst or command.rate
+    queues = dict(sorted(command.queues.items()))
     changed = record_from(command, NamespaceRecord, burst=burst, queues=queues, filled_elapsed=store.now.elapsed)
-    # The tokens are carried over, so that a client cannot refill the bucket by updating the namespace.
-    changed.tokens = min(burst * TOKEN, _tokens(store, known)) if known is not None and known.rate else burst * TOKEN
+    changed.tokens = burst * TOKEN
+    if known is not None and known.rate:
+        # The tokens are carried over, so that a client cannot refill the bucket by updating the namespace.
+        changed.tokens = min(changed.tokens, _tokens(store, known))
     store.namespaces.put(changed)
 
 
 def _tokens(store: Store, namespace: NamespaceRecord) -> int:
+    """Return the number of tokens that the bucket of a namespace's rate limit has now."""
     refilled = (store.now.elapsed - namespace.filled_elapsed) * namespace.rate
     return min(namespace.burst * TOKEN, namespace.tokens + refilled)
 
@@ -61,28 +65,38 @@ def check_quotas(store: Store, tasks: Iterable[NewTask], *, is_only_child: bool 
 
 
 def check_open(store: Store, name: str) -> None:
+    """Reject new work for a namespace that an operator has closed."""
     namespace = store.namespaces.records.get(name)
     if namespace is not None and namespace.closed:
         raise Rejection("namespace_closed", field="namespace", namespace=name)
 
 
 def _count_by_namespace(store: Store, tasks: Iterable[NewTask]) -> list[tuple[NamespaceRecord, int]]:
-    known, counts = store.namespaces.records, Counter([task.namespace for task in tasks])
+    """Count new tasks for each namespace that has settings, in the order of the names."""
+    known = store.namespaces.records
+    counts = Counter([task.namespace for task in tasks])
     return [(known[name], count) for name, count in sorted(counts.items()) if name in known]
 
 
 def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_child: bool) -> None:
-    name, live = namespace.name, store.live_in(namespace.name)
+    """Reject `count` new tasks if their namespace is closed, has too many unfinished tasks or exceeds its rate."""
+    name = namespace.name
     check_open(store, name)
     _check_live_burst(namespace, count)
-    throttled = store.throttle_index.held_back.get(name, 0)
-    is_exempt = is_only_child and live and store.namespace_counts[name].workflows + throttled >= namespace.live
-    live += store.staging.index.namespaces.get(name, 0)
+    live = store.live_in(name) + store.staging.index.namespaces.get(name, 0)
+    is_exempt = is_only_child and _is_filled_by_workflows(store, namespace)
     if namespace.live and live + count > namespace.live and not is_exempt:
         raise Rejection("quota", field="namespace", namespace=name, live=live, count=count, limit=namespace.live)
     _check_rate_burst(namespace, count)
     if namespace.rate and _tokens(store, namespace) < count * TOKEN:
         raise Rejection("quota_rate", field="namespace", namespace=name, rate=namespace.rate)
+
+
+def _is_filled_by_workflows(store: Store, namespace: NamespaceRecord) -> bool:
+    """Return whether started workflows and throttled tasks alone use up the `live` quota of a namespace."""
+    counts = store.namespace_counts.get(namespace.name)
+    throttled = store.throttle_index.held_back.get(namespace.name, 0)
+    return counts is not None and counts.workflows + throttled >= namespace.live
 
 
 def check_bursts(known: Mapping[str, NamespaceRecord], counts: Mapping[str, int]) -> None:

@@ -20,6 +20,7 @@ def pause(store: Store, command: Pause) -> None:
 
     If the command drains a peer, it also sets a new deadline for that peer's running attempts to finish.
     """
+    # A pause of the cluster has no name, and every other pause needs one.
     if bool(command.name) == (command.kind == "cluster"):
         raise Rejection("malformed.pause_name", field="name")
     if command.drain_ms is not None and command.kind != "peer":
@@ -29,7 +30,8 @@ def pause(store: Store, command: Pause) -> None:
     if known is None and len(store.pauses.records) >= MAX_PAUSES:
         raise Rejection("too_many_pauses", limit=MAX_PAUSES)
     since = store.now.stamp if known is None else known.since_stamp
-    reason, principal = command.reason[:TEXT_CHARS], command.principal[:TEXT_CHARS]
+    reason = command.reason[:TEXT_CHARS]
+    principal = command.principal[:TEXT_CHARS]
     drain_deadline = None if known is None else known.drain_deadline
     if command.drain_ms is not None:
         drain_deadline = store.now.elapsed + command.drain_ms
@@ -58,7 +60,9 @@ def blocking_pauses(store: Store, task: Task, session: PeerSession | None = None
     if wide := [pauses[key] for key in pause_scopes(task.namespace, task.queue, task.current_handler) if key in pauses]:
         return tuple(wide)
     peers = [session.peer] if session else _suitable_peers(store, task)
-    return tuple([pauses["peer", peer] for peer in peers]) if all(("peer", peer) in pauses for peer in peers) else ()
+    if all(("peer", peer) in pauses for peer in peers):
+        return tuple([pauses["peer", peer] for peer in peers])
+    return ()
 
 
 def pause_scopes(namespace: str, queue: str, handler: str) -> tuple[tuple[str, str], ...]:
@@ -67,5 +71,6 @@ def pause_scopes(namespace: str, queue: str, handler: str) -> tuple[tuple[str, s
 
 
 def _suitable_peers(store: Store, task: Task) -> list[str]:
+    """List the peers that have a task's handler and meet its requirements."""
     serving = [session for session in store.sessions.records.values() if task.current_handler in session.info.handlers]
     return sorted(session.peer for session in serving if is_suitable(session, task))

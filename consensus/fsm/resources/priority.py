@@ -10,6 +10,7 @@ Invariants:
 """
 
 from collections import Counter
+from collections.abc import Iterable
 from heapq import heappop, heappush
 
 import msgspec
@@ -21,7 +22,7 @@ from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import RUNNING, Store
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.runtime import EMPTY_RUNTIME, InheritedUrgency
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.policy.priority import (
     MAX_CHAIN_BOOST_MS,
     PROMOTION_AGE_MS,
@@ -48,6 +49,7 @@ def record_run_time(store: Store, task: Task) -> None:
     duration = attempt_duration_ms(task, store.now.stamp) << FRACTION_BITS
     known = store.run_times.records.get(handler)
     if known is None:
+        # Only registered handlers get a record, so that their limit bounds this table too.
         if handler in store.handlers.records:
             store.run_times.put(RunTime(handler, duration))
         return
@@ -79,6 +81,7 @@ def update_boost(store: Store, task: Task) -> None:
     The caller must have marked the task as changed with `touch` and removed it from the ready queue.
     """
     runtime = task.runtime or EMPTY_RUNTIME
+    # Most tasks have no input to a boost, and no earlier boost to remove.
     if not (
         task.deadline_ms
         or task.failures
@@ -113,11 +116,13 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
     """
     if task.runtime is not None and task.runtime.position.is_promoted:
         return None
-    priority, ready_before = sort_priority(task), store.now.elapsed - PROMOTION_AGE_MS
+    priority = sort_priority(task)
+    ready_before = store.now.elapsed - PROMOTION_AGE_MS
     queues = store.throttle_index.queued_with(task)
     if store.ready.has_lower_priority(task, priority):
         queues += store.ready.queued_with(task)
     found = [oldest_below(priority, ready_before, queues)]
+    # An early rank also overtakes the workflows of the same priority that have waited longer.
     if task.start_rank:
         workflow_queues = store.ready.queued_with(task, only_workflows=True)
         found.append(oldest_below(priority + 1, min(ready_before, task.ready_elapsed), workflow_queues))
@@ -127,17 +132,24 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
 
 def pass_priority_to_children(store: Store, workflow: Task) -> None:
     """Give the new priority of a workflow to its unfinished descendants that have none of their own."""
-    parents, budget = [workflow], MAX_VISITS
+    parents = [workflow]
+    budget = MAX_VISITS
     while parents and budget > 0:
         parent = parents.pop()
         record = store.workflows.journals.records.get(parent.id)
-        for child in filter(None, map(store.tasks.records.get, () if record is None else record.all_children)):
+        if record is None:
+            continue
+        for child in _list_unfinished(store, record.all_children):
             budget -= 1
             if child.runtime is not None and child.runtime.inherits_priority:
                 with store.reorder(child):
                     child.priority = effective_priority(parent)
                 store.stale_priorities.update(dict.fromkeys(child.after))
                 parents.append(child)
+
+
+def _list_unfinished(store: Store, tasks: Iterable[TaskId]) -> list[Task]:
+    return [store.tasks.records[task] for task in tasks if task in store.tasks.records]
 
 
 class Urgency(msgspec.Struct, frozen=True, gc=False):
@@ -160,29 +172,31 @@ def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
         while stack and budget > 0:
             current = stack.pop()
             urgency = urgency_of(store, current)
-            for dependency in filter(None, map(store.tasks.records.get, current.after)):
-                # The tasks of the current submission are left to the outer loop.
-                if dependency.state is not RUNNING and _inherit(store, dependency, urgency) and dependency.seq < first:
+            for dependency in _list_unfinished(store, current.after):
+                has_changed = dependency.state is not RUNNING and _inherit(store, dependency, urgency)
+                if has_changed and dependency.seq < first:  # The outer loop visits the tasks of this submission.
                     budget -= 1
                     stack.append(dependency)
 
 
 def _dependents_first(waiting: list[Task]) -> list[Task]:
-    """Sort acyclic tasks topologically, dependents first. Break ties by newest first."""
+    """Sort acyclic tasks topologically (Kahn's algorithm), dependents first. Break ties by newest first."""
     by_id = {task.id: task for task in waiting}
-    left = Counter(name for task in waiting for name in task.after if name in by_id)
-    free = sorted((-task.seq, task.id) for task in waiting if not left[task.id])
+    dependents_left = Counter(dependency for task in waiting for dependency in task.after if dependency in by_id)
+    free = sorted((-task.seq, task.id) for task in waiting if not dependents_left[task.id])
     ordered = []
     while free:
-        ordered.append(by_id[heappop(free)[1]])
-        for name in ordered[-1].after:
-            left[name] -= 1
-            if not left[name]:
-                heappush(free, (-by_id[name].seq, name))
+        _, task_id = heappop(free)
+        ordered.append(by_id[task_id])
+        for dependency in by_id[task_id].after:
+            dependents_left[dependency] -= 1  # The count of a task outside `waiting` goes below 0, and never frees it.
+            if not dependents_left[dependency]:
+                heappush(free, (-by_id[dependency].seq, dependency))
     return ordered
 
 
 def urgency_of(store: Store, task: Task) -> Urgency:
+    """Return what a task passes on to its dependencies: its own urgency, combined with what it has inherited."""
     run_ms = expected_ms(store, task.current_handler)
     runtime = task.runtime or EMPTY_RUNTIME
     tail_ms = min(MAX_CHAIN_BOOST_MS, run_ms + runtime.inherited.tail_ms)

@@ -27,7 +27,8 @@ MAX_VISITS = 10_000
 
 def recompute_priorities(store: Store) -> None:
     """Recompute the inherited priority and deadline of each task whose dependents changed in this log entry."""
-    stack, store.stale_priorities = [*store.stale_priorities], {}
+    stack = [*store.stale_priorities]
+    store.stale_priorities = {}
     budget = MAX_VISITS
     while stack and budget > 0:
         task = store.tasks.records.get(stack.pop())

@@ -37,21 +37,27 @@ Rollouts of placement strategies and priority policies cannot, because they appl
 
 
 def set_rollout(store: Store, command: SetRollout) -> None:
+    """Start or change a rollout. Its statistics continue if the variants stay the same."""
     known = store.rollouts.records.get(command.name)
     _validate(store, command, known)
     same_variants = known is not None and (known.old, known.new) == (command.old, command.new)
     changed = record_from(command, RolloutRecord)
     if known is not None:
-        changed.history, changed.steps = list(known.history), known.steps
+        changed.history = list(known.history)
+        changed.steps = known.steps
         if same_variants and known.rule == command.rule:
-            changed.old_stats, changed.new_stats = known.old_stats, known.new_stats
+            changed.old_stats = known.old_stats
+            changed.new_stats = known.new_stats
+        # The buckets of the window belong to the old rule.
         elif same_variants:
-            changed.old_stats, changed.new_stats = _without_window(known.old_stats), _without_window(known.new_stats)
+            changed.old_stats = _without_window(known.old_stats)
+            changed.new_stats = _without_window(known.new_stats)
     store.rollouts.put(changed)
     _record_step(store, changed, "changed" if same_variants else "started", command.principal, _describe(command))
 
 
 def _validate(store: Store, command: SetRollout, known: RolloutRecord | None) -> None:
+    """Reject a rollout that is malformed, exceeds the limit or competes with another."""
     records = store.rollouts.records
     if command.old == command.new:
         raise Rejection("malformed.same_variants", field="new", variant=command.new)
@@ -68,6 +74,7 @@ def _validate(store: Store, command: SetRollout, known: RolloutRecord | None) ->
 
 
 def finish_rollout(store: Store, command: FinishRollout) -> None:
+    """Promote a rollout or roll it back. Repeating the command changes nothing."""
     rollout = _existing(store, command.name)
     if rollout.state != command.state:
         _finish(store, rollout, command.state, command.principal, command.reason)
@@ -128,35 +135,49 @@ def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "fail
 
     Call this before `task.peer` is cleared.
     """
-    uses_new = task.runtime.variants.rollouts if task.runtime is not None else ()
     for name, rollout in sorted(store.rollouts.records.items()):
-        if rollout.state == "in_progress" and _covers(rollout, task) and in_scope(rollout, task, task.peer):
-            pinned = pinned_version(store, task) if rollout.kind == "handler" else ""
-            if pinned not in ("", rollout.old, rollout.new):
-                continue
-            store.rollouts.touch(name)
-            stats = rollout.new_stats if (pinned == rollout.new if pinned else name in uses_new) else rollout.old_stats
-            _count(store, rollout, stats, task, outcome)
-            if stats is rollout.new_stats and outcome != "succeeded":
-                _roll_back_if_failing(store, rollout)
+        if rollout.state != "in_progress" or not _covers(rollout, task) or not in_scope(rollout, task, task.peer):
+            continue
+        stats = _find_stats(store, rollout, task)
+        if stats is None:
+            continue
+        store.rollouts.touch(name)
+        _count(store, rollout, stats, task, outcome)
+        if stats is rollout.new_stats and outcome != "succeeded":
+            _roll_back_if_failing(store, rollout)
+
+
+def _find_stats(store: Store, rollout: RolloutRecord, task: Task) -> VariantStats | None:
+    """Return the statistics of the variant that an attempt has used, or None if its workflow has a third version."""
+    if rollout.kind == "handler" and (pinned := pinned_version(store, task)):
+        return {rollout.old: rollout.old_stats, rollout.new: rollout.new_stats}.get(pinned)
+    uses_new = task.runtime is not None and rollout.name in task.runtime.variants.rollouts
+    return rollout.new_stats if uses_new else rollout.old_stats
 
 
 def _count(store: Store, rollout: RolloutRecord, stats: VariantStats, task: Task, outcome: str) -> None:
-    succeeded = outcome == "succeeded"
-    stats.succeeded += succeeded
-    stats.failed += outcome == "failed"
-    stats.lost += outcome == "lost"
-    stats.run_ms += attempt_duration_ms(task, store.now.stamp) if succeeded else 0
+    """Add an outcome to the totals of a variant, and to its window if the rollout can roll back by itself."""
+    has_succeeded = outcome == "succeeded"
+    if has_succeeded:
+        stats.succeeded += 1
+        stats.run_ms += attempt_duration_ms(task, store.now.stamp)
+    elif outcome == "failed":
+        stats.failed += 1
+    else:
+        stats.lost += 1
     if rollout.rule is not None:
-        record_outcomes(stats.slots, rollout.rule, store.now.elapsed, int(succeeded), int(not succeeded))
+        record_outcomes(stats.slots, rollout.rule, store.now.elapsed, int(has_succeeded), int(not has_succeeded))
 
 
 def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
-    rule, elapsed = rollout.rule, store.now.elapsed
+    """Roll a rollout back if its new variant breaks the rule, and fails more often than the old one."""
+    rule = rollout.rule
+    elapsed = store.now.elapsed
     if rule is None:
         return
     new = window_totals(rollout.new_stats.slots, rule, elapsed)
     old = window_totals(rollout.old_stats.slots, rule, elapsed)
+    # This compares the two failure rates, multiplied out to avoid a division.
     is_worse = not old.failed or new.failed * sum(old) > old.failed * sum(new)
     if should_trip(rule, new) and is_worse:
         reason = coded("rollout.failing", failed=new.failed, total=sum(new), variant=rollout.new)
@@ -164,13 +185,16 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
 
 
 def _finish(store: Store, rollout: RolloutRecord, state: RolloutState, principal: str, reason: Detail) -> None:
+    """Move a rollout to its final state. Its totals stay, but its windows are no longer needed."""
     with store.rollouts.edit(rollout):
         rollout.state = state
-    rollout.old_stats, rollout.new_stats = _without_window(rollout.old_stats), _without_window(rollout.new_stats)
+    rollout.old_stats = _without_window(rollout.old_stats)
+    rollout.new_stats = _without_window(rollout.new_stats)
     _record_step(store, rollout, state, principal, reason)
 
 
 def _without_window(stats: VariantStats) -> VariantStats:
+    """Return the totals of a variant without its recent outcomes."""
     return VariantStats(stats.succeeded, stats.failed, stats.lost, stats.run_ms)
 
 
@@ -179,7 +203,8 @@ def _record_step(store: Store, rollout: RolloutRecord, action: str, principal: s
 
     The caller must have marked the record as changed with `touch`.
     """
-    principal, detail = principal[:TEXT_CHARS], truncate(detail, TEXT_CHARS)
+    principal = principal[:TEXT_CHARS]
+    detail = truncate(detail, TEXT_CHARS)
     rollout.history = [*rollout.history[1 - MAX_HISTORY :], RolloutStep(store.now.stamp, action, principal, detail)]
     rollout.steps += 1
     _emit(store, rollout, action, principal, detail)
@@ -191,8 +216,11 @@ def _emit(store: Store, rollout: RolloutRecord, action: str, principal: str, det
 
 
 def _describe(command: SetRollout) -> Message:
-    variant, percent = command.new, f"{command.share / 100:g}"
-    namespaces, peers = ", ".join(command.namespaces), ", ".join(command.peers)
+    """Describe the share and the scope of a rollout for its history."""
+    variant = command.new
+    percent = f"{command.share / 100:g}"
+    namespaces = ", ".join(command.namespaces)
+    peers = ", ".join(command.peers)
     if namespaces and peers:
         return coded(
             "rollout.share_of_namespaces_on_peers", variant=variant, percent=percent, namespaces=namespaces, peers=peers

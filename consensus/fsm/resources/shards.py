@@ -59,6 +59,7 @@ def _local(store: Store) -> ShardRecord:
 
 
 def activate(store: Store, command: ActivateShard) -> None:
+    """Let this shard serve its namespaces. After a new recovery, it first replaces the group that served them."""
     local = _local(store)
     if command.recovery_ms > local.recovery_ms:
         local = _take_over(store, local, command.recovery_ms)
@@ -68,9 +69,12 @@ def activate(store: Store, command: ActivateShard) -> None:
 def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecord:
     """Make a recovered group replace the known group of its shard, even one that was recovered with a later clock."""
     known = local.groups.get(local.name, local.group).generation
+    # The generation is the time of the recovery. If that is not later, a clock was wrong, and it must still rise.
     generation = recovery_ms if recovery_ms > known else min(known + FALLBACK_JUMP // TOKENS_PER_MS, MAX_GENERATION)
-    now, group = store.now, replace(local.group, generation=generation)
-    now.fence, now.version = max(now.fence, token_floor(generation)), max(now.version, token_floor(generation))
+    now = store.now
+    group = replace(local.group, generation=generation)
+    now.fence = max(now.fence, token_floor(generation))
+    now.version = max(now.version, token_floor(generation))
     groups = {**local.groups, local.name: group}
     return replace(local, group=group, groups=groups, recovery_ms=recovery_ms, is_replaced=False)
 
@@ -100,7 +104,10 @@ def find_data(store: Store, namespace: str) -> str:
 
 
 def transfer(store: Store, command: TransferNamespace) -> None:
-    namespace, now = command.namespace, store.now
+    """Give a namespace without data to another shard, together with the tokens above which that must continue."""
+    namespace = command.namespace
+    now = store.now
+    # This rejects the command in a cluster without shards.
     _local(store)
     check_owned(store, (namespace,))
     if kind := find_data(store, namespace):
@@ -113,7 +120,9 @@ def transfer(store: Store, command: TransferNamespace) -> None:
 
 
 def record_owners(store: Store, command: RecordOwners) -> None:
-    local, now = _local(store), store.now
+    """Adopt what other shards know about the groups of the shards and the owners of the namespaces."""
+    local = _local(store)
+    now = store.now
     if len(store.owners.records.keys() | {record.namespace for record in command.owners}) > MAX_OWNER_RECORDS:
         raise Rejection("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
     groups = dict(local.groups)
@@ -127,18 +136,21 @@ def record_owners(store: Store, command: RecordOwners) -> None:
     for record in command.owners:
         if record.epoch > _epoch_of(store, record.namespace):
             _put_owner(store, record)
+            # The namespace's tokens and versions must keep increasing in this shard.
             if record.owner == local.name:
                 now.fence = max(now.fence, min(record.fence, MAX_INHERITED_TOKEN))
                 now.version = max(now.version, min(record.version, MAX_INHERITED_TOKEN))
 
 
 def _put_owner(store: Store, record: OwnerRecord) -> None:
+    """Store the owner of a namespace, and raise the revision so that peers drop what they have cached."""
     local = store.shard.records[""]
     store.shard.put(replace(local, revision=local.revision + 1))
     store.owners.put(record)
 
 
 def _epoch_of(store: Store, namespace: str) -> int:
+    """Return how often a namespace is known to have been transferred."""
     record = store.owners.records.get(namespace)
     return 0 if record is None else record.epoch
 

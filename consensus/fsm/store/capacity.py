@@ -40,7 +40,8 @@ def has_capacity(store: Store, session: PeerSession, task: Task) -> bool:
     options = task.options
     if options is None or not options.requires:
         return True
-    total, held = session.info.resources, store.resource_usage.on_peer(session.peer)
+    total = session.info.resources
+    held = store.resource_usage.on_peer(session.peer)
     return all(total.get(name, 0) - held.get(name, 0) >= amount for name, amount in options.requires.items())
 
 
@@ -103,14 +104,23 @@ def slot_usage(store: Store, session: PeerSession, for_async: bool) -> SlotUsage
 
     If the peer advertises no separate async limit, both kinds share all of its slots.
     """
-    info, running, limit = session.info, session.running, session.slots
+    info = session.info
+    running = session.running
+    limit = session.slots
     if info.async_slots:
-        attempts = store.resource_usage.attempts.items()
-        running_async = sum([n for (peer, name), n in attempts if peer == session.peer and is_async(store, name, peer)])
+        running_async = _count_async_attempts(store, session.peer)
         async_limit = min(info.async_slots, limit)
-        running, limit = (running_async, async_limit) if for_async else (running - running_async, limit - async_limit)
+        running = running_async if for_async else running - running_async
+        limit = async_limit if for_async else limit - async_limit
     workers = min(info.threads, limit) if info.threads and not for_async else limit
-    return SlotUsage(running, min(limit - running, session.slots - session.running), workers)
+    # A claim is checked only against the total, so the other kind may have taken more than its part.
+    free = min(limit - running, session.slots - session.running)
+    return SlotUsage(running, free, workers)
+
+
+def _count_async_attempts(store: Store, peer: str) -> int:
+    attempts = store.resource_usage.attempts.items()
+    return sum([count for (host, handler), count in attempts if host == peer and is_async(store, handler, peer)])
 
 
 def slot_usage_for(store: Store, session: PeerSession, handler: str) -> SlotUsage:

@@ -71,12 +71,14 @@ class FairScheduler(Generic[C]):
         self.members[member.name] = member
         if is_loading:
             return
+        # A member that has recently used more than its share resumes from there. Any other starts at the clock.
         recorded = self._recorded(self._key(member.name)) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, member.name))
         member.virtual_time = max(recorded, self.clock)
         if member.virtual_time != recorded:
             self._put(self._key(member.name), member.virtual_time)
+        # Competition begins, so the first member must be indexed too.
         if len(self.members) == 2:
             self._index_members()
         elif self._active.head:
@@ -93,10 +95,12 @@ class FairScheduler(Generic[C]):
             self._active.remove((member.virtual_time, member.name))
             if len(self.members) == 1:
                 self._active = SortedIndex()
+        # A member that is ahead keeps its record, or it could shed its usage by being idle for a moment.
         if member.virtual_time > self.clock:
             self._idle.add((member.virtual_time, member.name))
         elif member.virtual_time:
             self._shares.drop(self._key(member.name))
+        # Nobody competes any more, so the accounts start again from zero, a bounded number at a time.
         if not self.members and (self.clock or self._idle.head):
             for _ in range(min(IDLE_DROP_BATCH, len(self._idle))):
                 self._drop_first_idle()
@@ -105,9 +109,10 @@ class FairScheduler(Generic[C]):
                 self._shares.drop(self._clock_key)
 
     def _drop_first_idle(self) -> None:
-        first = self._idle.head[0]
-        self._idle.remove(first)
-        self._shares.drop(self._key(first[1]))
+        """Forget the idle member with the lowest virtual time."""
+        virtual_time, name = self._idle.head[0]
+        self._idle.remove((virtual_time, name))
+        self._shares.drop(self._key(name))
 
     def charge(self, member: C, weight: int) -> None:
         """Count one started task against the fair share of a namespace or queue, by advancing its virtual time."""
@@ -121,6 +126,7 @@ class FairScheduler(Generic[C]):
         if start > self.clock:
             self.clock = start
             self._put(self._clock_key, start)
+        # An idle member that the clock has reached needs no record. Dropping at most two keeps each start cheap.
         for _ in range(2):
             if self._idle.head and self._idle.head[0][0] <= self.clock:
                 self._drop_first_idle()
@@ -143,6 +149,11 @@ class FairScheduler(Generic[C]):
     def _merge_keys(
         self, order: Iterable[tuple[int, str]], keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]
     ) -> Iterator[int]:
+        """Yield the keys of several members as if each yielded task were started and charged to its member.
+
+        `order` has the members, least served first. Each is examined only when its turn comes, so that taking a few
+        keys is cheap however many members there are.
+        """
         heap: list[tuple[int, str, int, Iterator[int]]] = []
 
         def push(virtual_time: int, name: str, keys: Iterator[int]) -> None:
@@ -170,6 +181,7 @@ class FairScheduler(Generic[C]):
             self._index_members()
 
     def restore_idle(self, name: str, virtual_time: int) -> None:
+        """Note the restored virtual time of a namespace or queue, unless it has ready tasks."""
         if name not in self.members:
             self._idle.add((virtual_time, name))
 

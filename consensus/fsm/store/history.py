@@ -94,6 +94,7 @@ class HistoryTables:
         self.tombstone_expiry = deque(sorted(self.tombstone_expiry, key=itemgetter(2)))
 
     def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
+        """Count a tombstone, let it hold its task's idempotency key, and queue its notifications and its expiry."""
         if tombstone.result and REFERENCE_MARKER in tombstone.result:
             self._blobs.count(tombstone.id, tombstone.result, change)
         self.live_bytes += change * tombstone.size
@@ -111,6 +112,7 @@ class HistoryTables:
         self._expect_removal(tombstone.until_elapsed)
 
     def _index_recent(self, recent: RecentRecord, change: int) -> None:
+        """Count a recent record, make it findable by its name, and queue its expiry."""
         row = recent.row
         self.recent_bytes += change * (len(row.name) + len(row.data))
         self.recent_expiry.adjust((recent.until_elapsed, row.end_seq), change)
@@ -120,6 +122,7 @@ class HistoryTables:
             self._expect_removal(recent.until_elapsed)
 
     def _index_copy(self, copy: ArchiveCopy, change: int) -> None:
+        """Count the copy of an archive, keep the blobs of its dependencies' results, and queue its expiry."""
         self.recent_bytes += change * copy.size_bytes
         self.live_bytes += change * copy.size_bytes
         self.copy_expiry.adjust((copy.until_elapsed, copy.task), change)

@@ -59,29 +59,35 @@ class TaskTimers:
 
     def adjust(self, task: Task, change: int) -> None:
         """Add or remove the timer of a scheduled task or of a running attempt that has a timeout."""
-        timers = self.attempts if task.state is RUNNING else self.delays if task.due_by_age else self.starts
+        if task.state is RUNNING:
+            timers = self.attempts
+        elif task.due_by_age:
+            timers = self.delays
+        else:
+            timers = self.starts
+        timer = task.due_ms << SEQ_BITS | task.seq  # This is `with_seq`, inlined because every attempt needs it.
         if change > 0:
-            timers.add(task.due_ms << SEQ_BITS | task.seq)
+            timers.add(timer)
             self.expect(task.due_ms)
         else:
-            timers.remove(task.due_ms << SEQ_BITS | task.seq)
+            timers.remove(timer)
 
     def adjust_limits(self, task: Task, change: int) -> None:
         """Add or remove the timers for an unfinished task's deadline, total timeout and expiry."""
         if task.options is None:
             return
         runtime = task.runtime or EMPTY_RUNTIME
-        is_enforced = task.options.at_deadline != "nothing" and not (
-            runtime.limits.is_escalated or runtime.is_cancelling
-        )
+        limits = runtime.limits
+        is_enforced = task.options.at_deadline != "nothing" and not (limits.is_escalated or runtime.is_cancelling)
         if task.deadline_ms and is_enforced:
             self.deadlines.adjust(with_seq(task.deadline_ms, task.seq), change)
-        if runtime.limits.total_due:
-            self.totals.adjust(with_seq(runtime.limits.total_due, task.seq), change)
-            self.expect(runtime.limits.total_due)
-        if runtime.limits.expires_at_ms:
-            timers = self.relative_expiries if runtime.limits.expires_at_age else self.expiries
-            timers.adjust(with_seq(runtime.limits.expires_at_age or runtime.limits.expires_at_ms, task.seq), change)
+        if limits.total_due:
+            self.totals.adjust(with_seq(limits.total_due, task.seq), change)
+            self.expect(limits.total_due)
+        if limits.expires_at_age:
+            self.relative_expiries.adjust(with_seq(limits.expires_at_age, task.seq), change)
+        elif limits.expires_at_ms:
+            self.expiries.adjust(with_seq(limits.expires_at_ms, task.seq), change)
 
     @contextmanager
     def edit_limits(self, task: Task) -> Iterator[TaskRuntime]:
@@ -115,9 +121,11 @@ class KeyIndex:
         self._by_hash = IdIndex()
 
     def get(self, key: Key) -> TaskId | None:
+        """Return the ID of the task that has a key, or None."""
         task = self._by_key.get(key)
         if task is not None or not self._by_hash.size:
             return task
+        # Two keys can have the same hash, so the match is checked against the task's record.
         task = self._by_hash.get(hash(key))
         record = None if task is None else self._tasks[task]
         return task if record is not None and (record.namespace, record.key) == key else None

@@ -62,17 +62,26 @@ class QueueNode:
 def _merge_classes(
     by_handler: Mapping[str, Iterable["SchedulingClass"]], handlers: Collection[str], select: ClassFilter, fence: int
 ) -> Iterator[int]:
-    """Yield the sort keys of one queue's tasks for `handlers` that pass `select`, in the order of their starts."""
+    """Yield the sort keys of one queue's tasks for `handlers` that pass `select`, in the order of their starts.
+
+    `fence` is the latest fencing token. Every start changes it, so it decides whose turn it is without any state.
+    """
+    # Iterate over the shorter collection, because a peer may have thousands of handlers.
     names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
     woken: list[Iterable[int]] = []
     workflows: list[Iterable[int]] = []
     plain: list[Iterable[int]] = []
     for name in names:
         for task_class in by_handler.get(name, ()):
-            part = select(task_class.keys)
-            if part is not None:
-                is_plain = task_class.by_wait is None
-                (woken if task_class.is_woken_by_timer else plain if is_plain else workflows).append(part)
+            keys = select(task_class.keys)
+            if keys is None:
+                continue
+            if task_class.is_woken_by_timer:
+                woken.append(keys)
+            elif task_class.by_wait is not None:
+                workflows.append(keys)
+            else:
+                plain.append(keys)
     others = workflows or plain
     if workflows and plain:
         # Doubling the token makes these turns independent of those below.
@@ -85,8 +94,10 @@ def _merge_classes(
 
 def _take_turns(leading: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
     """Merge two ascending sequences of sort keys. In every second place, `others` go first if the priority is equal."""
-    leading, others = iter(leading), iter(others)
-    next_leading, next_other = next(leading, None), next(others, None)
+    leading = iter(leading)
+    others = iter(others)
+    next_leading = next(leading, None)
+    next_other = next(others, None)
     while next_leading is not None and next_other is not None:
         if next_other < next_leading or (may_overtake and priority_in(next_other) == priority_in(next_leading)):
             yield next_other
@@ -95,6 +106,7 @@ def _take_turns(leading: Iterable[int], others: Iterable[int], *, may_overtake: 
             yield next_leading
             next_leading = next(leading, None)
         may_overtake = not may_overtake
+    # One sequence has ended, and the rest of the other follows.
     for key, rest in ((next_leading, leading), (next_other, others)):
         if key is not None:
             yield key
@@ -133,7 +145,9 @@ class ClassSelection(dict[str, dict[str, dict[str, dict[SchedulingClass, None]]]
 
     def include(self, task_class: SchedulingClass, is_member: bool) -> None:
         """Add a class if `is_member` is true, and otherwise remove it. Repeating either has no effect."""
-        namespace, queue, handler = task_class.queue.parent.name, task_class.queue.name, task_class.handler
+        namespace = task_class.queue.parent.name
+        queue = task_class.queue.name
+        handler = task_class.handler
         queues = self.setdefault(namespace, {})
         by_handler = queues.setdefault(queue, {})
         classes = by_handler.setdefault(handler, {})
@@ -178,6 +192,7 @@ class ReadyQueue:
         if task.runtime is not None and task.runtime.has_journal:
             task_class.had_journals = True
         sort_key = order_key(task)
+        # Workflows and their children are indexed twice: by their waiting time, and by their `start_key`.
         if task_class.by_wait is not None:
             task_class.by_wait.adjust(sort_key, change)
             sort_key -= rank_offset_of(task)
@@ -191,6 +206,7 @@ class ReadyQueue:
                 self.removed[sort_key] = task_class
         queue = task_class.queue
         parent = queue.parent
+        # A queue or namespace takes part in fair sharing exactly while it has ready tasks.
         if not queue.count:
             self.active += 1
             if not parent.count:
@@ -211,6 +227,7 @@ class ReadyQueue:
             self._close(key, task_class)
 
     def _open(self, key: ClassKey, task: Task) -> SchedulingClass:
+        """Create the scheduling class of a task, and its queue and namespace if they are new."""
         parent = self._namespace_node(task.namespace)
         queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
         by_wait: SortedInts | None = SortedIndex() if is_workflow_work(task) else None
@@ -222,7 +239,9 @@ class ReadyQueue:
         return self._namespaces.setdefault(name, NamespaceNode(name, FairScheduler(self._shares, name)))
 
     def _close(self, key: ClassKey, task_class: SchedulingClass) -> None:
-        queue, parent = task_class.queue, task_class.queue.parent
+        """Delete an empty scheduling class, and its queue and namespace if nothing is left in them."""
+        queue = task_class.queue
+        parent = task_class.queue.parent
         del self._classes[key]
         queue.by_handler[task_class.handler].remove(task_class)
         if not queue.by_handler[task_class.handler]:
@@ -246,7 +265,9 @@ class ReadyQueue:
 
         The filter `select` is called at most once for each class in `among`. Each task costs O(log n).
         """
-        offered, weight_of, fence = dict.fromkeys(handlers), self._weight_of, self._last_fence()
+        offered = dict.fromkeys(handlers)
+        weight_of = self._weight_of
+        fence = self._last_fence()
 
         def keys_in(parent: NamespaceNode) -> Iterator[int]:
             queues = among[parent.name]
@@ -271,7 +292,8 @@ class ReadyQueue:
 
     def find_class(self, task: Task) -> SchedulingClass | None:
         """Return the class of a ready task, or None if the task waits outside the queue, for example in a throttle."""
-        task_class, key = self._classes.get(_class_key(task)), start_key(task)
+        task_class = self._classes.get(_class_key(task))
+        key = start_key(task)
         return task_class if task_class is not None and key in task_class.keys else None
 
     def ahead_of(self, task: Task, key: int) -> int:
@@ -308,6 +330,7 @@ class ReadyQueue:
         self._loading = True
 
     def end_loading(self) -> None:
+        """Complete a restore by giving each namespace and queue its stored virtual time."""
         self._loading = False
         for (kind, namespace, queue), share in sorted(self._shares.records.items()):
             if kind == "namespace":
@@ -327,6 +350,7 @@ class ReadyQueue:
 
 
 def _class_key(task: Task) -> ClassKey:
+    """Return what the tasks of one scheduling class have in common."""
     options = task.options
     if options is None:
         key: ClassKey = (task.namespace, task.queue, task.handler)  # Only a task with options has a failure handler.

@@ -78,7 +78,8 @@ from quorate.scheduling.model.task import (
 )
 
 HELD, SCHEDULED, BLOCKED, READY, RUNNING, SUCCEEDED, FAILED, CANCELLED = State
-PENDING, COMPLETE = NotifyState.PENDING, NotifyState.COMPLETE
+PENDING = NotifyState.PENDING
+COMPLETE = NotifyState.COMPLETE
 """Reading a global is several times faster than reading a member of an enum."""
 ResultsKey = tuple[str, int, int]
 MAX_UNHASHED = 4_096
@@ -318,7 +319,9 @@ class Store(Tables):
         self.counters.touch("")
         self.tasks.records.is_applying = True
         self.output = ApplyResult()
-        self.level, self.early_notifications, self.is_routine = self.now.level, 0, True
+        self.level = self.now.level
+        self.early_notifications = 0
+        self.is_routine = True
 
     def end_entry(self) -> None:
         """Pack the tasks that were only read, and update the state hash if many records have changed."""

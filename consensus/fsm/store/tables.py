@@ -99,21 +99,26 @@ class StateTable(Generic[K, R]):
 
     def begin_snapshot(self) -> dict[K, bytes]:
         """Start copy-on-write for a snapshot, and return the dict that collects the old values of changed records."""
-        self._saved, self.touch = {}, self._touch_and_save
+        self._saved = {}
+        self.touch = self._touch_and_save
         return self._saved
 
     def image_of(self, key: K) -> bytes:
+        """Return the encoding of a record for a snapshot."""
         return encode(self.records[key])
 
     def end_snapshot(self) -> None:
-        self._saved, self.touch = None, self.touched.setdefault
+        self._saved = None
+        self.touch = self.touched.setdefault
 
     def rehash(self) -> int:
         """Hash the touched records, and return by how much the sum of all record hashes has changed.
 
         The table's name seeds the hashes, so that equal records in different tables hash differently.
         """
-        records, hashes, seed = self.records, self.hashes, xxh3_64_intdigest(self.name.encode())
+        records = self.records
+        hashes = self.hashes
+        seed = xxh3_64_intdigest(self.name.encode())
         change = 0
         for key in self.touched:
             change -= hashes.pop(key, 0)
@@ -124,6 +129,8 @@ class StateTable(Generic[K, R]):
         return change
 
     def _touch_and_save(self, key: K) -> None:
+        """Mark a record as changed, and first save the value that it had when the snapshot began."""
+        # The snapshot began with no touched records, so this one has been saved already.
         if key in self.touched:
             return
         self.touched[key] = None
@@ -155,11 +162,16 @@ class TaskTable(StateTable[TaskId, Task]):
         return task if isinstance(task, bytes) else encode(task)
 
     def rehash(self) -> int:
-        records, hashes, seed = self.records, self.hashes, xxh3_64_intdigest(self.name.encode())
-        stored, originals = records.stored, records.originals
+        """Like `StateTable.rehash`, but also pack the waiting tasks if there are many."""
+        records = self.records
+        hashes = self.hashes
+        seed = xxh3_64_intdigest(self.name.encode())
+        stored = records.stored
+        originals = records.originals
         is_packing = self._update_packing()
         change = 0
         for key in self.touched:
+            # Subtract the old hash. That of a task which was packed is computed from its old encoding.
             if key in originals:
                 change -= xxh3_128_intdigest(originals.pop(key), seed)
             else:

@@ -75,6 +75,7 @@ class TaskGraph:
         self.descendants.adjust(lineage.root, seq, change)
 
     def adjust_dependent(self, task: Task, change: int) -> None:
+        """List a task among the dependents of each of its dependencies, or remove it from them."""
         for dependency in task.after:
             seqs = self.dependents.get(dependency)
             if seqs is None:
@@ -104,6 +105,7 @@ class HeldTasks:
         """The tasks that have a parent or a schedule, by the ID of their root. These may keep other work waiting."""
 
     def adjust(self, task: Task, change: int) -> None:
+        """Add a task that enters a state in which it is held, or remove one that leaves its state."""
         reason = task.reason if change > 0 and is_held(task) else None
         if change < 0 or task.reason in PARKED_REASONS:
             set_in_group(self.parked, task.namespace, task.id, reason)

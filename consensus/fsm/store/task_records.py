@@ -85,6 +85,7 @@ class TaskRecords(MutableMapping[TaskId, Task]):
         return task
 
     def _unpack(self, key: TaskId, packed: bytes) -> Task:
+        """Decode a packed task. During `apply`, the object is always kept, because the caller may change it."""
         task = unpack_task(packed)
         if self.is_applying or len(self.originals) < MAX_CACHED:
             self.stored[key] = self.by_seq[task.seq] = task

@@ -12,6 +12,7 @@ Invariants:
   waits to be deleted.
 """
 
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ from quorate.consensus.fsm.store.ready_queue import ReadyQueue
 from quorate.consensus.fsm.store.tables import StateTable
 from quorate.consensus.fsm.store.task_records import TasksBySeq
 from quorate.consensus.protocol.commands import Rejection
+from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Task, TaskId
 
 WaitNode = TaskId | ThrottleKey
@@ -91,16 +93,24 @@ class ThrottleIndex:
         """
         if (limits := task.throttle) is None:
             return
-        key = task.namespace, limits.key
+        key = (task.namespace, limits.key)
         if change > 0 and not self._loading:
-            starts, old = min(limits.starts, MAX_STARTS) if limits.per_ms else 0, self._table.records.get(key)
-            recent = old.recent if old is not None and starts else []
-            self._table.put(ThrottleState(*key, limits.running, starts, limits.per_ms, recent))
+            self._set_limits(key, limits)
         self._queues[key].live += change
         self._rebalance(key)
 
+    def _set_limits(self, key: ThrottleKey, limits: Throttle) -> None:
+        """Store the limits of a throttle. Its recent starts still count, unless it no longer has a rate limit."""
+        starts = min(limits.starts, MAX_STARTS) if limits.per_ms else 0
+        old = self._table.records.get(key)
+        recent = old.recent if old is not None and starts else []
+        self._table.put(ThrottleState(*key, limits.running, starts, limits.per_ms, recent))
+
     def adjust_ready(self, task: Task, key: ThrottleKey, change: int) -> None:
-        queue, sort_key = self._queues[key], order_key(task)
+        """Add a ready task to the queue of its throttle, or remove it."""
+        queue = self._queues[key]
+        sort_key = order_key(task)
+        # The admitted tasks are the first of the queue, so a task among them is in the ready queue too.
         if queue.waiting.bisect_left(sort_key) < queue.admitted:
             self._ready.adjust(task, change)
             queue.admitted += change
@@ -181,7 +191,8 @@ class ThrottleIndex:
         """
         if self._loading:
             return
-        state, queue = self._table.records[key], self._queues[key]
+        state = self._table.records[key]
+        queue = self._queues[key]
         capacity = _capacity(state, queue)
         self.held_back.adjust(state.namespace, queue.admitted - capacity)
         if queue.waiting.head and not capacity:
@@ -192,18 +203,19 @@ class ThrottleIndex:
         while queue.admitted < capacity:
             self._ready.adjust(self._by_seq[seq_in(queue.waiting[queue.admitted])], 1)
             queue.admitted += 1
+
         is_idle = not (queue.live or queue.holders)
-        if queue.due is not None:
-            self.timers.remove((queue.due, key))
-            queue.due = None
-        if state.recent and (is_idle or queue.admitted < len(queue.waiting)):
-            # After the limit is lowered, several starts may have to expire before a task is admitted.
-            first = 0 if is_idle else max(0, len(state.recent) - state.starts)
-            queue.due = state.recent[first] + state.per_ms
-            self.timers.add((queue.due, key))
+        self._set_timer(key, queue, _find_next_check(state, queue, is_idle=is_idle))
         if is_idle and not state.recent:
             self._table.drop(key)
             self._queues.pop(key, None)
+
+    def _set_timer(self, key: ThrottleKey, queue: ThrottleQueue, due: int | None) -> None:
+        if queue.due is not None:
+            self.timers.remove((queue.due, key))
+        queue.due = due
+        if due is not None:
+            self.timers.add((due, key))
 
     def waiting(self) -> int:
         """Return the number of ready tasks held back by throttles."""
@@ -213,6 +225,7 @@ class ThrottleIndex:
         self._loading = True
 
     def end_loading(self) -> None:
+        """Complete a restore by admitting tasks. No deadlock is suspected, because a snapshot cannot contain one."""
         self._loading = False
         for key in sorted(self._table.records):
             self._rebalance(key)
@@ -220,6 +233,7 @@ class ThrottleIndex:
 
 
 def key_of(task: Task) -> ThrottleKey | None:
+    """Return the namespace and key of the throttle of a task's current handler, if it has one."""
     if task.options is None or (throttle := task.throttle) is None:
         return None
     return task.namespace, throttle.key
@@ -239,6 +253,7 @@ def queue_key_of(task: Task) -> ThrottleKey | None:
 
 
 def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
+    """Return how many of a throttle's ready tasks may start now."""
     capacity = min(MAX_ADMITTED, len(queue.waiting))
     if state.running:
         capacity = min(capacity, state.running - len(queue.holders))
@@ -247,7 +262,19 @@ def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
     return max(0, capacity)
 
 
+def _find_next_check(state: ThrottleState, queue: ThrottleQueue, *, is_idle: bool) -> int | None:
+    """Return when a start leaves the window of the rate limit, if that can admit a task or help delete the throttle."""
+    if not state.recent:
+        return None
+    if is_idle:
+        return state.recent[0] + state.per_ms
+    if queue.admitted >= len(queue.waiting):
+        return None
+    # After the limit is lowered, several starts may have to expire before a task is admitted.
+    surplus = max(0, len(state.recent) - state.starts)
+    return state.recent[surplus] + state.per_ms
+
+
 def _drop_old_starts(state: ThrottleState, elapsed: int) -> None:
-    recent = state.recent
-    counted = next((position for position, start in enumerate(recent) if start + state.per_ms > elapsed), len(recent))
-    del recent[:counted]
+    """Forget the starts that have left the window of the rate limit."""
+    del state.recent[: bisect_right(state.recent, elapsed - state.per_ms)]

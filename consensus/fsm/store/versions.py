@@ -11,7 +11,7 @@ from itertools import islice
 
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.resources import RolloutRecord
-from quorate.consensus.fsm.records.sort_keys import SEQ_MASK, SortedInts
+from quorate.consensus.fsm.records.sort_keys import SortedInts, seq_in
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.scheduling.model.rollout import FIRST_VERSION, active_variants, in_scope, select_variant
@@ -31,6 +31,7 @@ def pinned_version(store: Store, task: Task) -> str:
 
 
 def handler_rollout(store: Store, handler: str) -> RolloutRecord | None:
+    """Return the rollout of a handler's versions, but not a rollout of another kind that has the same name."""
     rollout = store.rollouts.records.get(handler)
     return rollout if rollout is not None and rollout.kind == "handler" else None
 
@@ -57,7 +58,10 @@ def has_version(store: Store, session: PeerSession, task: Task) -> bool:
 
 
 def allowed_versions(store: Store, task: Task, session: PeerSession) -> list[str]:
-    """Return the peer's versions of a handler that a rollout in progress gives to tasks of the same namespace."""
+    """Return the versions that a claim may name for a task, because the selected one rejects its arguments.
+
+    These are the peer's versions that a rollout in progress gives to tasks of the same namespace.
+    """
     rollout = handler_rollout(store, task.current_handler)
     if rollout is None or rollout.state != "in_progress" or pinned_version(store, task):
         return []
@@ -76,6 +80,7 @@ def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]
         for peer, session in sessions.items()
         if rollout.name in session.info.handlers
         for version in versions_of(session.info, rollout.name)
+        # Only the peers in the rollout's scope run its new version.
         if version == rollout.old or not scope or peer in scope
     }
     return [version for version in active_variants(rollout) if version not in available]
@@ -84,11 +89,13 @@ def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]
 def runnable_keys(store: Store, session: PeerSession, keys: SortedInts) -> Iterable[int]:
     """Filter the sort keys of ready tasks, keeping the tasks whose required handler version the peer provides."""
     by_seq = store.by_seq
-    handler = by_seq[keys.head[0] & SEQ_MASK].current_handler
-    rollout, available = handler_rollout(store, handler), versions_of(session.info, handler)
+    handler = by_seq[seq_in(keys.head[0])].current_handler
+    rollout = handler_rollout(store, handler)
+    available = versions_of(session.info, handler)
+    # Without pinned versions or a missing variant, the peer can run every task, and none must be examined.
     if not store.is_workflow(handler) and (rollout is None or {rollout.old, rollout.new} <= set(available)):
         return keys
-    return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[key & SEQ_MASK]))
+    return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[seq_in(key)]))
 
 
 def sample_keys(store: Store, keys: SortedInts) -> Iterator[int]:

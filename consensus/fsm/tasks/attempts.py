@@ -147,7 +147,8 @@ def _release(store: Store, task: Task, command: MakeReady) -> None:
 
 def set_priority(store: Store, command: SetPriority) -> None:
     """Change the priority of an unfinished task. For a running task, the new priority applies to later attempts."""
-    task, offset_ms = live_task(store, command.task), command.priority_offset_ms
+    task = live_task(store, command.task)
+    offset_ms = command.priority_offset_ms
     with store.reorder(task):
         task.priority = command.priority
         if task.runtime is not None:

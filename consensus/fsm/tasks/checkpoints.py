@@ -33,7 +33,8 @@ def save(store: Store, command: SaveCheckpoint) -> Done:
 
 def validate(store: Store, checkpoint: Checkpoint) -> None:
     """Check a checkpoint's size and checksum without changing the state."""
-    bounds, size = store.bounds, len(checkpoint.state)
+    bounds = store.bounds
+    size = len(checkpoint.state)
     if (total := value_size(checkpoint.state)) > bounds.checkpoint_bytes:
         raise Rejection("checkpoint_too_large", field="state", size=total, limit=bounds.checkpoint_bytes)
     if checksum_of(checkpoint.state) != checkpoint.checksum:
@@ -53,7 +54,8 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
     if record.chosen and task.fence > record.chosen_at:
         # This attempt resumed from the selected checkpoint, so later checkpoints belong to an abandoned run.
         record.saved = [saved for saved in record.saved if saved.number <= record.chosen]
-        record.chosen = record.chosen_at = 0
+        record.chosen = 0
+        record.chosen_at = 0
     # Make room by deleting the oldest checkpoints, but keep the one that an operator has chosen.
     surplus = max(0, len(record.saved) + 1 - store.bounds.checkpoints_per_task)
     evicted = [saved for saved in record.saved if saved.number != record.chosen][:surplus]
@@ -82,7 +84,8 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
     store.checkpoints.touch(command.task)
     saved.rejected = ""
     # The fencing token tells later attempts from one that is running now, which must not undo the choice.
-    record.chosen, record.chosen_at = saved.number, store.now.fence
+    record.chosen = saved.number
+    record.chosen_at = store.now.fence
     archive.keep_copy(store, command.task)
     task = store.tasks.records.get(command.task)
     if task is not None:

@@ -27,7 +27,8 @@ from quorate.scheduling.model.task import Task
 
 def claim(store: Store, command: Claim) -> Done:
     """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted."""
-    session, tasks = store.session_of(command), store.tasks.records
+    session = store.session_of(command)
+    tasks = store.tasks.records
     fences = []
     for task_id, attempts in command.tasks:
         task = tasks.get(task_id)

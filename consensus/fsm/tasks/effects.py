@@ -79,6 +79,7 @@ class StagedEffects(msgspec.Struct):
         self.events = [op for op in staged if isinstance(op, CustomEvent)]
 
     def _held_ticket(self, op: StagedRelease) -> LockTicket:
+        """Return the lock that a staged release names, or reject the release if this attempt does not hold it."""
         numbers = self.store.leases.requests.get(self.lease, [])
         ticket = find_holder(self.store, (op.kind, op.namespace, op.name), op.fence, numbers)
         if ticket is None or ticket.lease != self.lease:
@@ -86,8 +87,10 @@ class StagedEffects(msgspec.Struct):
         return ticket
 
     def apply(self, task: Task) -> None:
+        """Apply the validated side effects on behalf of `task`."""
         store = self.store
         for ticket in self.releases:
+            # The handler may have staged the same release twice.
             if ticket.number in store.locks.tickets.records:
                 remove_ticket(store, ticket, "released")
         for arrival in self.arrivals:
@@ -123,5 +126,6 @@ def commit(store: Store, task: Task, staged: list[Operation]) -> TaskError | Non
 
 
 def error_of(kind: str, rejection: Refused) -> TaskError:
+    """Return the error with which an attempt fails because one of its side effects was rejected."""
     message = coded("attempt.staged_rejection", kind=kind).because(rejection.message)
     return TaskError.detected("StagedRefused", message, rejection.reason)

@@ -57,7 +57,9 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
     if store.stopping_counts and store.awaits_stop(task):
         return "attempt_stopping"
     is_restricted = task.options or store.pauses.records or store.namespaces.records or store.breaker_index.tripped
-    for check in _CHECKS if is_restricted or session is None else ():
+    if session is not None and not is_restricted:
+        return ""  # This is the usual claim, which none of the checks could stop.
+    for check in _CHECKS:
         if reason := check(store, task, session):
             return reason
     return ""

@@ -24,14 +24,16 @@ def succeed(store: Store, task: Task, result: bytes) -> None:
     """End a running task with its result."""
     record_run_time(store, task)
     transitions.stop(store, task)
-    task.result, task.error = result, None
+    task.result = result
+    task.error = None
     _end(store, task, SUCCEEDED, "")
 
 
 def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
     """Fail an unfinished task permanently, whether it is running or waiting."""
     transitions.stop(store, task)
-    task.error, task.reason = error, reason
+    task.error = error
+    task.reason = reason
     _end(store, task, FAILED, reason or error.type)
 
 
@@ -97,7 +99,8 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
     outcomes = []
     for dependency in task.after:
         # Neither record exists if a minority partition's failure replaces the outcome of an old task.
-        unfinished, ended = store.tasks.records.get(dependency), store.history.tombstones.records.get(dependency)
+        unfinished = store.tasks.records.get(dependency)
+        ended = store.history.tombstones.records.get(dependency)
         if unfinished is not None:
             store.tasks.touch(dependency)
             runtime_of(unfinished).is_needed_for_retry = True

@@ -206,7 +206,8 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     with store.timers.edit_limits(task) as runtime:
         runtime.failure_handler = FailureHandlerRun(is_active=True)
         runtime.limits = runtime.limits.without_total_timeout().without_expiry()
-    task.failures = task.pending_dependencies = 0
+    task.failures = 0
+    task.pending_dependencies = 0
     # A workflow has failed at this point, so its signals and children must not wait for the failure handler.
     signals.hand_over_unread(store, task, State.FAILED)
     closing.close_journal(store, task, has_succeeded=False)
@@ -214,7 +215,8 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     # The handler will undo the workflow's calls, so a retry cannot continue from their results.
     if runtime.has_journal and declared is not None and declared.compensates:
         runtime.note_obstacle("compensated")
-    task.state, task.reason = State.READY, ""
+    task.state = State.READY
+    task.reason = ""
     transitions.end_attempt(store, task, "failing", error.type)
 
 

@@ -175,7 +175,8 @@ def _mark_ignored(store: Store, child: Task) -> None:
     if is_unfinished:
         store.tasks.touch(child.id)
     runtime = runtime_of(child)
-    runtime.is_ignored, runtime.failed_while_awaited = True, False
+    runtime.is_ignored = True
+    runtime.failed_while_awaited = False
     if not is_unfinished:
         rows.replace_row(store, child)
 

@@ -158,7 +158,8 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
     task.peer_failures -= 1
     if task.state is HELD and task.reason == "quarantined" and task.peer_failures < store.bounds.poison_limit:
         store.leave(task)
-        task.state, task.reason = READY, ""
+        task.state = READY
+        task.reason = ""
         store.enter(task)
         record_event(store, task, "unquarantined", coded("peer.several_lost"))
 
@@ -274,7 +275,9 @@ def _update(store: Store, session: PeerSession, command: OpenSession, info: Peer
     """Give a live session the peer's current description. An expiry that the leader decided earlier is now void."""
     changed = session.info != info
     with store.sessions.edit(session):
-        session.ttl_ms, session.info, session.slots = command.ttl_ms, info, info.slots
+        session.ttl_ms = command.ttl_ms
+        session.info = info
+        session.slots = info.slots
     session.opened_index = store.now.index
     if changed:
         _emit(store, "renewed", session)
@@ -284,7 +287,8 @@ def update(store: Store, command: UpdateSession) -> None:
     """Set the number of slots that a peer offers, and let placement use the peer again after a missed claim."""
     session = store.session_of(command)
     store.sessions.touch(session.peer)
-    session.slots, session.missed_claim = command.slots, False
+    session.slots = command.slots
+    session.missed_claim = False
 
 
 def close(store: Store, command: CloseSession) -> None:

@@ -80,7 +80,8 @@ def _find_failed(store: Store, command: RetryTask) -> Task:
 
 def _check_stopped(store: Store, task: Task, choice: RetryFrom | None) -> None:
     """Reject the retry of a workflow while the calls that it has cancelled could still change its effect."""
-    runtime, abandoned = task.runtime or EMPTY_RUNTIME, store.workflows.abandoned.records.get(task.id)
+    runtime = task.runtime or EMPTY_RUNTIME
+    abandoned = store.workflows.abandoned.records.get(task.id)
     if choice == "start" and runtime.has_journal:
         # The new calls have other IDs, so they would not wait for the old ones.
         must_wait = abandoned is not None or task.id in store.stopping.records
@@ -122,7 +123,8 @@ def _check_key_holders(store: Store, task: Task) -> None:
     if not holders:
         return
     # Search the tasks that wait for this one, directly or indirectly, for a holder of the key.
-    pending, seen = [task.id], set[int]()
+    pending = [task.id]
+    seen = set[int]()
     while pending:
         for seq in store.graph.dependents.get(pending.pop(), ()):
             dependent = store.by_seq[seq]

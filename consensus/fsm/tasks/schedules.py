@@ -71,6 +71,7 @@ REPLACED = "replaced"
 
 
 def set_schedule(store: Store, command: SetSchedule) -> None:
+    """Create a schedule or replace its definition. Its next occurrence stays if the timing is the same."""
     old = store.schedules.records.get((command.namespace, command.name))
     if old is not None:
         _check_not_declared(old)
@@ -86,6 +87,7 @@ def set_schedule(store: Store, command: SetSchedule) -> None:
 
 
 def _add(store: Store, namespace: str, name: str, spec: ScheduleSpec) -> ScheduleRecord:
+    """Create a schedule whose first occurrence is still unknown."""
     schedule = ScheduleRecord(namespace, name, spec, store.now.index, 0, store.now.stamp, starts_ms=store.wall_ms)
     store.schedules.put(schedule)
     return schedule
@@ -93,9 +95,12 @@ def _add(store: Store, namespace: str, name: str, spec: ScheduleSpec) -> Schedul
 
 def _replace_spec(store: Store, schedule: ScheduleRecord, spec: ScheduleSpec) -> bool:
     """Start a new generation of a schedule, and return whether its timing has changed."""
-    old, schedule.spec, schedule.problem = schedule.spec, spec, ""
-    schedule.generation, schedule.set_stamp = store.now.index, store.now.stamp
-    return (old.rule, old.zone) != (spec.rule, spec.zone)
+    has_new_timing = (schedule.spec.rule, schedule.spec.zone) != (spec.rule, spec.zone)
+    schedule.spec = spec
+    schedule.problem = ""
+    schedule.generation = store.now.index
+    schedule.set_stamp = store.now.stamp
+    return has_new_timing
 
 
 def _existing(store: Store, command: ScheduleCommand) -> ScheduleRecord:
@@ -106,6 +111,7 @@ def _existing(store: Store, command: ScheduleCommand) -> ScheduleRecord:
 
 
 def _check_not_declared(schedule: ScheduleRecord) -> None:
+    """Reject a client's change to a schedule that peers declare in code."""
     if schedule.sources:
         raise Rejection("declared_in_code", field="name", schedule=schedule.full_name, peer=schedule.sources[0].peer)
 
@@ -117,46 +123,65 @@ def drop_schedule(store: Store, command: DeleteSchedule) -> None:
 
 
 def pause_schedule(store: Store, command: PauseSchedule) -> None:
+    """Pause a schedule. The new generation rejects a `FireSchedule` that is already on its way."""
     schedule = _existing(store, command)
     if not schedule.paused:
         with store.schedules.edit(schedule):
-            schedule.paused, schedule.generation = True, store.now.index
+            schedule.paused = True
+            schedule.generation = store.now.index
 
 
 def resume_schedule(store: Store, command: ResumeSchedule) -> None:
+    """Resume a paused schedule at the next occurrence that the proposer has computed."""
     schedule = _existing(store, command)
     if not schedule.paused:
         return
+    # The proposer has computed the next occurrence from a definition that has changed since.
     if schedule.generation != command.generation:
         raise Rejection("conflict", schedule=schedule.full_name)
     with store.schedules.edit(schedule):
-        schedule.paused, schedule.generation, schedule.problem = False, store.now.index, ""
+        schedule.paused = False
+        schedule.generation = store.now.index
+        schedule.problem = ""
         _set_next(store, schedule, _checked_next_ms(store, command))
 
 
 def fire(store: Store, command: FireSchedule) -> None:
-    """Start a schedule's due run and advance to the following one. Reject a duplicate or outdated command."""
-    schedule, last_ms = _existing(store, command), max(command.due_ms, command.fires_ms)
+    """Start a schedule's due run and advance to the following one. Reject a duplicate or outdated command.
+
+    `due_ms` is the occurrence that the leader found due, or 0 if it only supplies a missing `next_ms`. `fires_ms` is
+    the occurrence that creates a task, which is a later one or 0 if occurrences were missed.
+    """
+    schedule = _existing(store, command)
+    last_ms = max(command.due_ms, command.fires_ms)
     if schedule.paused or schedule.generation != command.generation or schedule.next_ms != command.due_ms:
         raise Rejection("decided.occurrence", schedule=schedule.full_name, next_ms=schedule.next_ms)
     if 0 < command.next_ms <= last_ms or 0 < command.fires_ms < command.due_ms:
         raise Rejection("malformed.occurrence_order", field="next_ms")
     if last_ms > store.scheduling_ms:
         raise Rejection("too_early", fires_ms=command.fires_ms, now_ms=store.scheduling_ms)
+
+    # After the clocks were set back, an occurrence that has already fired is due again.
     if command.fires_ms and not fired_until_ms(schedule.fired_spans, command.fires_ms):
         occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.priority_offset_ms)
         _apply_occurrence(store, schedule, occurrence, schedule.spec.overlap)
-        schedule.last_ms, schedule.fired_spans = command.fires_ms, add_fired(schedule.fired_spans, command.fires_ms)
+        schedule.last_ms = command.fires_ms
+        schedule.fired_spans = add_fired(schedule.fired_spans, command.fires_ms)
     with store.schedules.edit(schedule):
-        schedule.next_ms, schedule.problem = command.next_ms, command.problem
+        schedule.next_ms = command.next_ms
+        schedule.problem = command.problem
         if command.due_ms:
             _set_next(store, schedule, command.next_ms, last_ms)
-    schedule.missed += command.missed
     if command.missed:
+        schedule.missed += command.missed
         _emit(store, schedule, "missed", command.due_ms, command.missed)
 
 
 def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int:
+    """Return the next occurrence that the proposer has computed, or 0 if its clock was wrong.
+
+    The leader then computes the occurrence instead.
+    """
     error_ms = 0 if command.computed_ms is None else abs(command.computed_ms - store.scheduling_ms)
     return command.next_ms if error_ms < MAX_CLOCK_ERROR_MS else 0
 
@@ -164,31 +189,35 @@ def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int
 def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int = MAX_MS) -> None:
     """Set the next occurrence, or 0 if the one after `last_ms` is unknown, and record that earlier ones are done."""
     done_ms = next_ms - 1 if next_ms else last_ms
-    schedule.next_ms, schedule.starts_ms = next_ms, min(store.wall_ms, done_ms + store.now.adjustments.setback_ms)
+    schedule.next_ms = next_ms
+    schedule.starts_ms = min(store.wall_ms, done_ms + store.now.adjustments.setback_ms)
 
 
 def reset_next_occurrences(store: Store) -> None:
     """Make the leader compute every next occurrence again, because the clocks were set back or have returned."""
     for schedule in [schedule for schedule in store.schedules.records.values() if not schedule.paused]:
         with store.schedules.edit(schedule):
-            schedule.next_ms, schedule.problem, schedule.generation = 0, "", store.now.index
+            schedule.next_ms = 0
+            schedule.problem = ""
+            schedule.generation = store.now.index
 
 
 def trigger(store: Store, command: TriggerSchedule) -> Done:
+    """Run a schedule now. The result is the ID of the new task, or "" if the run has to wait for an earlier one."""
     schedule = _existing(store, command)
-    live, overlap = live_tasks(store, schedule), "allow" if command.forced else schedule.spec.overlap
+    overlap = "allow" if command.forced else schedule.spec.overlap
+    # An occurrence would be skipped in these cases, but an operator gets the reason.
     runs = unfinished_runs(store, schedule)
     if overlap == "skip" and runs:
         raise Rejection("overlaps", task=runs[0], schedule=schedule.full_name)
     if len(schedule.waiting) >= MAX_WAITING and overlap != "replace" and not command.forced:
         raise Rejection("overlaps.queued", schedule=schedule.full_name, limit=MAX_WAITING)
-    if overlap == "allow" and len(live) >= MAX_LIVE:
+    if overlap == "allow" and len(live_tasks(store, schedule)) >= MAX_LIVE:
         raise Rejection("overlaps.live", schedule=schedule.full_name, limit=MAX_LIVE)
-    before = schedule.fired
+    fired_before = schedule.fired
     _apply_occurrence(store, schedule, QueuedOccurrence(0, command.task, 0, command.priority_offset_ms), overlap)
-    task = command.task if schedule.fired > before else NO_TASK
     schedule.triggered += 1
-    return Done([task])
+    return Done([command.task if schedule.fired > fired_before else NO_TASK])
 
 
 def live_tasks(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
@@ -204,7 +233,8 @@ def unfinished_runs(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
 def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, overlap: str) -> None:
     """Create a task, queue the occurrence or skip it, according to the overlap policy."""
     store.schedules.touch(schedule.address)
-    runs, live_count = unfinished_runs(store, schedule), len(live_tasks(store, schedule))
+    runs = unfinished_runs(store, schedule)
+    live_count = len(live_tasks(store, schedule))
     if overlap == "replace":
         _replace_runs(store, schedule, occurrence)
     elif overlap == "queue" and (runs or schedule.waiting) and len(schedule.waiting) < MAX_WAITING:
@@ -221,6 +251,7 @@ def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccu
     """Cancel the earlier runs, and let an occurrence follow them in place of those that are queued."""
     _plan_task(store, schedule, occurrence)  # An occurrence whose task would be rejected must cancel nothing.
     for task in live_tasks(store, schedule):
+        # A manual retry that still waits for its turn is not a run yet.
         if not (run := store.tasks.records[task]).key_turn:
             endings.cancel_gracefully(store, run, REPLACED)
     for superseded in schedule.waiting:
@@ -233,6 +264,7 @@ def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccu
 
 
 def _create(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> None:
+    """Submit the task of an occurrence, or raise `Rejection` without changing anything."""
     apply_submission(store, _plan_task(store, schedule, occurrence))
     schedule.fired += 1
     schedule.last_task = occurrence.task
@@ -243,6 +275,7 @@ def _plan_task(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurre
 
 
 def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> NewTask:
+    """Build the submission for an occurrence from the schedule's template, its namespace and its config."""
     spec = schedule.spec
     options = replace(
         spec.task.options or TaskOptions(),
@@ -296,7 +329,8 @@ def release_queued(store: Store, schedule: ScheduleRecord) -> None:
 def release_retry(store: Store, full_name: str) -> None:
     """Let the oldest manual retry of a schedule start, now that the schedule has no other run."""
     index = store.schedule_index
-    task = store.by_seq[index.retries[full_name][0][1]]
+    _, seq = index.retries[full_name][0]
+    task = store.by_seq[seq]
     with store.reorder(task):
         index.adjust_task(task, -1)
         runtime_of(task).key_turn = 0
@@ -361,6 +395,7 @@ def _withdraw(store: Store, schedule: ScheduleRecord, peer: str) -> None:
 
 
 def _put_source(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
+    """Record a peer's definition of a schedule. Its revision decides whether it is the one in effect."""
     old = schedule.source_of(peer)
     others = [source for source in schedule.sources if source is not old]
     if old is not None and _is_same(old.spec, spec):
@@ -375,15 +410,19 @@ def _put_source(store: Store, schedule: ScheduleRecord, peer: str, spec: Schedul
 
 
 def _set_sources(store: Store, schedule: ScheduleRecord, sources: list[ScheduleSource]) -> None:
+    """Replace the declarations of a schedule, and put the newest into effect. Delete a schedule that has none."""
     if not sources:
         store.schedules.drop(schedule.address)
         return
-    newest = max([source for source in sources if not source.outdated], key=lambda s: s.revision, default=None)
+    current = [source for source in sources if not source.outdated]
+    newest = max(current, key=lambda source: source.revision, default=None)
     with store.schedules.edit(schedule):
         schedule.sources = sources
-        is_new = newest is not None and not _is_same(newest.spec, schedule.spec)
-        if newest is not None and is_new and _replace_spec(store, schedule, newest.spec):
-            schedule.next_ms, schedule.starts_ms = 0, store.wall_ms
+        if newest is not None and not _is_same(newest.spec, schedule.spec):
+            has_new_timing = _replace_spec(store, schedule, newest.spec)
+            if has_new_timing:  # The leader computes the next occurrence, from now on.
+                schedule.next_ms = 0
+                schedule.starts_ms = store.wall_ms
 
 
 def _is_same(first: ScheduleSpec, second: ScheduleSpec) -> bool:

@@ -54,7 +54,8 @@ def _is_staged_by(store: Store, task: TaskId, parent: TaskId) -> bool:
 
 def _plan_batch(store: Store, command: StageBatch, tasks: Sequence[NewTask]) -> SubmissionPlan:
     """Validate a batch as if none of its tasks were a duplicate, which is known only when they are created."""
-    plan, lookup_index = SubmissionPlan(), command.tasks.lookup_index
+    plan = SubmissionPlan()
+    lookup_index = command.tasks.lookup_index
     found = {finished.id: finished for finished in command.tasks.found}
     for task in tasks:
         if task.signal is not None:  # No room can be reserved in the journal of its receiver.

@@ -444,7 +444,8 @@ def start_next_runs(store: Store) -> None:
         # Any task that could read the signals would have received them, so this one is in its failure handler.
         holder = _first_with_unique_key(store, {}, run, NO_TASK)
         if holder is not None:
-            plan.new[run.id], plan.after[run.id] = replace(run, run_after_failure=True), (holder,)
+            plan.new[run.id] = replace(run, run_after_failure=True)
+            plan.after[run.id] = (holder,)
         apply_submission(store, plan)
         if dropped_by:
             error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
@@ -590,8 +591,10 @@ def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
         restore_tombstone(store, finished)
     revive_task(store, task, plan.choice)
     runtime_of(task).was_retried = True
-    task.queue, task.retry = queue_for_retry(store, task), policy_for_retry(store, task)
-    task.timeout_ms, task.options = timeout_for_retry(store, task), options_for_retry(store, task)
+    task.queue = queue_for_retry(store, task)
+    task.retry = policy_for_retry(store, task)
+    task.timeout_ms = timeout_for_retry(store, task)
+    task.options = options_for_retry(store, task)
     # Another task may have taken the key, or another run of the schedule may have begun, since the failure.
     if unique_key_of(task) in store.unique_keys.holders or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
@@ -646,12 +649,21 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> No
     rewind.reopen(store, task, choice)
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
     delete_rows(store, footprint_of(task))
-    task.failures = task.peer_failures = task.pending_dependencies = 0
+    task.failures = 0
+    task.peer_failures = 0
+    task.pending_dependencies = 0
     if task.runtime is not None:
         task.runtime.clear_failure()
-    task.peer, task.incarnation, task.result, task.error = "", 0, None, None
-    task.ended_stamp = task.end_seq = task.due_ms = task.history_bytes = 0
-    task.due_by_age = task.is_failure = False
+    task.peer = ""
+    task.incarnation = 0
+    task.result = None
+    task.error = None
+    task.ended_stamp = 0
+    task.end_seq = 0
+    task.due_ms = 0
+    task.history_bytes = 0
+    task.due_by_age = False
+    task.is_failure = False
 
 
 def is_replaceable(task: Task | NewTask) -> bool:
@@ -676,9 +688,16 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     """Give a waiting task the contents of a later submission. It keeps its ID, idempotency key, parent and timeline."""
     transitions.stop(store, task)
     store.detach(task)
-    task.args, task.options, task.labels, task.retry = new.args, new.options, new.labels, new.retry
-    task.queue, task.priority, task.principal, task.trace = new.queue, new.priority, new.principal, new.trace
-    task.timeout_ms, task.deadline_ms = new.timeout_ms, _deadline_of(store, new)
+    task.args = new.args
+    task.options = new.options
+    task.labels = new.labels
+    task.retry = new.retry
+    task.queue = new.queue
+    task.priority = new.priority
+    task.principal = new.principal
+    task.trace = new.trace
+    task.timeout_ms = new.timeout_ms
+    task.deadline_ms = _deadline_of(store, new)
     runtime = runtime_of(task)
     runtime.limits = NO_TIME_LIMITS
     note_own_options(store, task, new)

@@ -91,7 +91,10 @@ def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> 
 def transfer(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> None:
     """Give the whole backlog of a workflow to a run that has no journal entries yet."""
     store.workflows.journals.touch(next_run.task)
-    next_run.backlog, record.backlog = record.backlog, 0
-    next_run.backlog_signals, record.backlog_signals = record.backlog_signals, 0
-    next_run.backlog_bytes, record.backlog_bytes = record.backlog_bytes, 0
+    next_run.backlog = record.backlog
+    record.backlog = 0
+    next_run.backlog_signals = record.backlog_signals
+    record.backlog_signals = 0
+    next_run.backlog_bytes = record.backlog_bytes
+    record.backlog_bytes = 0
     load_page(store, next_run)

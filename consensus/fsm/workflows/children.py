@@ -93,7 +93,8 @@ def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId)
 
 def note_caller(store: Store, task: Task, parent: TaskId) -> None:
     """Record in an ending task whether a workflow waits for it, or has ended and will ask for it when it is retried."""
-    record, abandoned = journals.find_open(store, parent), store.workflows.abandoned.records.get(parent)
+    record = journals.find_open(store, parent)
+    abandoned = store.workflows.abandoned.records.get(parent)
     is_awaited = record is not None and task.id in record.children
     is_abandoned = abandoned is not None and task.id in abandoned.children
     if task.state is FAILED and (is_awaited or is_abandoned):

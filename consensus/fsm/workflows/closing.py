@@ -30,6 +30,10 @@ def close_journal(store: Store, task: Task, *, has_succeeded: bool) -> None:
         runtime.summary, journal_length=record.length, progress=record.progress, unread_signals=record.unread_signals
     )
     with store.workflows.journals.edit(record):
-        record.children, record.waiting_for, record.hold, record.awaited = [], None, "", ()
-        record.backlog, record.earlier_children = 0, []
+        record.children = []
+        record.waiting_for = None
+        record.hold = ""
+        record.awaited = ()
+        record.backlog = 0
+        record.earlier_children = []
         record.is_closed = True

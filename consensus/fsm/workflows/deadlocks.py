@@ -80,7 +80,8 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
     """List what a node waits for. The list is empty if the node can make progress in any other way."""
     if isinstance(node, tuple):
         return store.throttle_index.list_blocking_holders(node)
-    task, abandoned = store.tasks.records.get(node), store.workflows.abandoned.records.get(node)
+    task = store.tasks.records.get(node)
+    abandoned = store.workflows.abandoned.records.get(node)
     # A handler that stops, or a child that is about to be cancelled, will change the graph by itself.
     if node in store.stopping.records or (abandoned is not None and abandoned.to_cancel):
         return ()

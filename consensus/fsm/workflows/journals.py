@@ -124,16 +124,22 @@ def used_fraction(
     entries = record.length - record.observations + len(added)
     size_bytes = record.size_bytes - record.observation_bytes + sum(added)
     if with_signals:
-        entries, size_bytes = entries + record.backlog_signals, size_bytes + record.backlog_bytes
+        entries = entries + record.backlog_signals
+        size_bytes = size_bytes + record.backlog_bytes
     else:
-        entries, size_bytes = entries - record.signals, size_bytes - record.signal_bytes
+        entries = entries - record.signals
+        size_bytes = size_bytes - record.signal_bytes
     return max(entries / store.bounds.journal_entries, size_bytes / store.bounds.journal_bytes)
 
 
 def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
     """Replace all entries of an open journal. The new ones keep their times."""
     store.workflows.clear_journal(record)
-    record.signals = record.signal_bytes = record.observations = record.observation_bytes = record.signals_passed_on = 0
+    record.signals = 0
+    record.signal_bytes = 0
+    record.observations = 0
+    record.observation_bytes = 0
+    record.signals_passed_on = 0
     for entry in entries:
         append(store, record, entry.event, entry.at_ms)
 

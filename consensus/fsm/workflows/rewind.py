@@ -61,7 +61,9 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
     record = store.workflows.journals.records.get(task.id)
     if record is not None:
         with store.workflows.journals.edit(record):
-            record.is_closed = record.timed_out = record.has_started = False
+            record.is_closed = False
+            record.timed_out = False
+            record.has_started = False
             record.has_choice = choice is not None
         if runtime.summary.dropped_signals:
             signals.deliver_handover(store, unread_signals.withdraw_dropped(store, task, record))
@@ -71,7 +73,9 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
         # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
         if record.version or record.signals or record.cancellation is not None:
             journals.append(store, record, Retried())
-        record.raised_type = record.cancellation = record.cancellation_error = None
+        record.raised_type = None
+        record.cancellation = None
+        record.cancellation_error = None
 
 
 def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:

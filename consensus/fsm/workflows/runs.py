@@ -103,7 +103,9 @@ def hold_throttle(store: Store, task: Task) -> None:
 def begin_attempt(store: Store, task: Task) -> None:
     """Prepare the record of a workflow for the attempt that a claim has just started."""
     record = start(store, task)
-    record.next_number, record.waiting_for, record.is_cancellation_new = 0, None, False
+    record.next_number = 0
+    record.waiting_for = None
+    record.is_cancellation_new = False
     # Only this attempt may continue the cached function. After it, that function would be out of date.
     record.resumed_fence = record.cached_fence
     journals.uncache(store, record)
@@ -113,7 +115,8 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions."""
     # An attempt that is still replaying knows less than an earlier one has reported.
     if status.seen >= record.seen:
-        record.seen, record.progress = min(status.seen, record.length), status.progress or record.progress
+        record.seen = min(status.seen, record.length)
+        record.progress = status.progress or record.progress
         # A rewound workflow that fails before it has read an answered update again must not withdraw that update.
         highest = Counter(record.signals_read) | Counter(status.signals_read)
         # A journal cannot have more names than signals, so the slice only bounds what a faulty worker reports.
@@ -123,7 +126,8 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     if status.published and record.version:
         publish(store, task, record, status.published)
     if advanced:
-        record.timed_out, record.hold = False, ""
+        record.timed_out = False
+        record.hold = ""
         end_stall(store, task)
         # A step that is still running may be the one that has crashed the earlier attempts.
         if task.peer_failures and not status.is_suspect:
@@ -135,7 +139,8 @@ def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict
     """Store published values. Those that have changed receive the workflow's next version."""
     store.tasks.touch(task.id)
     runtime = runtime_of(task)
-    values, moments = dict(runtime.published or {}), dict(record.published_moments or {})
+    values = dict(runtime.published or {})
+    moments = dict(record.published_moments or {})
     version = next_published_version(store, values)
     for name, publication in sorted(publications.items()):
         if name not in values and len(values) >= MAX_PUBLISHED_NAMES:
@@ -307,8 +312,12 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     record.restarts += 1
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
-    record.earlier_children, record.children, record.raised_type = record.all_children, [], None
-    record.seen, record.signals_read, record.awaited = 0, {}, ()
+    record.earlier_children = record.all_children
+    record.children = []
+    record.raised_type = None
+    record.seen = 0
+    record.signals_read = {}
+    record.awaited = ()
     transitions.stop(store, task)
     store.replace_arguments(task, outcome.args)
     task.has_recorded_arguments = True
@@ -358,7 +367,9 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
         runtime.is_cancelling = True
         runtime.limits = runtime.limits.without_total_timeout()
     journals.announce(store, record, CancelRequested(reason[:TEXT_MAX]))
-    record.cancellation, record.cancellation_error, record.is_cancellation_new = reason[:TEXT_MAX], error, True
+    record.cancellation = reason[:TEXT_MAX]
+    record.cancellation_error = error
+    record.is_cancellation_new = True
     transitions.record_event(store, task, "cancel_requested", reason)
     if task.state not in (State.READY, State.RUNNING) and not task.pending_dependencies:
         transitions.make_ready(store, task)
@@ -371,4 +382,5 @@ def release(store: Store, task: Task, event: Released) -> None:
     record = journals.find_open(store, task.id)
     if record is not None and record.version:
         journals.append(store, record, event)
-        record.hold, record.waiting_for = "", None
+        record.hold = ""
+        record.waiting_for = None

@@ -46,7 +46,8 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
             return
         store.check_lookup(command.lookup_index)
     task = transitions.live_task(store, command.task)
-    record, declared = journals.find_open(store, task.id), store.declaration_of(task.handler)
+    record = journals.find_open(store, task.id)
+    declared = store.declaration_of(task.handler)
     if task.is_in_failure_handler:
         raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
     # A handler that no peer has declared yet may turn out to be a workflow.
@@ -82,14 +83,16 @@ def _check_batch_fits(store: Store, requests: list[NewTask], receiver: TaskId) -
 
 def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int:
     """Check the signal of a submission, and return the bytes that it needs. The receiver may not exist yet."""
-    signal, options = request.signal, request.options
+    signal = request.signal
+    options = request.options
     assert signal is not None
     if options is None or not options.unique_key or options.debounce_ms or request.after:
         raise Rejection("malformed.signal", field="signal")
     known = updates.find_recent(store, receiver, request.key) if signal.is_update else None
     if updates.is_repeated(known, signal.name, signal.value):
         return 0
-    record, declared = journals.find_open(store, receiver), store.declaration_of(request.handler)
+    record = journals.find_open(store, receiver)
+    declared = store.declaration_of(request.handler)
     if record is None and declared is not None and not declared.is_workflow:
         raise Rejection("not_a_workflow", task=receiver, handler=request.handler)
     if record is not None and is_full(store, record, is_awaited=signal.name in record.awaited):
@@ -99,7 +102,8 @@ def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int
 
 def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
     """Deliver the signal of a submission to `task`, together with the request with which it can start a next run."""
-    signal, update = request.signal, 0
+    signal = request.signal
+    update = 0
     assert signal is not None
     assert request.options is not None
     if signal.is_update:

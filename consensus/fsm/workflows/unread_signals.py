@@ -316,7 +316,8 @@ def _erase_values(store: Store, record: WorkflowRecord, positions: Collection[in
     """Shrink the entries of signals that another run has now. They cannot be removed, because positions must last."""
     if not positions:
         return
-    entries, passed_on = journals.read_all(store, record), record.signals_passed_on
+    entries = journals.read_all(store, record)
+    passed_on = record.signals_passed_on
     for position in positions:
         entry = entries[position]
         assert isinstance(entry.event, Signalled)

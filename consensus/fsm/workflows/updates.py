@@ -79,7 +79,8 @@ def settle(store: Store, number: int, state: UpdateState, detail: str = "", resu
         return
     update = replace(store.workflows.updates.drop(number), state=state, detail=detail, result=result)
     store.output.settled_updates.append(number)
-    data, blobs = pack(update), find_blobs(result)
+    data = pack(update)
+    blobs = find_blobs(result)
     # The caller may ask either the run that has received the update or the one that had it last.
     for run in dict.fromkeys((update.first_run, update.run)):
         archive.put(store, name_update(run, update.key), update.namespace, update.run, data, blobs=blobs)
