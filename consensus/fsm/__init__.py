@@ -11,6 +11,15 @@ Each of these packages uses only those above it:
 - `reconciliation` applies the results of minority partitions.
 - `queries` provides read-only views.
 
+The rules follow these conventions:
+
+- Before it changes a record, code calls its table's `touch`, so that the state hash and a snapshot in progress notice
+  the change. If the change concerns an indexed field, it uses `edit` instead.
+- A task leaves the indexes of its state with `Store.leave`, and joins those of the next one with `Store.enter`.
+- An `adjust` or `_index` method adds a record if `change` is 1, and removes it if `change` is -1.
+- The state machine cannot read the history. The proposer of a command searches it and sends what it has found, and
+  `Store.check_lookup` rejects the command if that search was too early.
+
 Invariant: `apply` updates the state in place, never raises on any log data, and is deterministic. Tables are hashed and
 included in snapshots. Indexes are not; they are rebuilt on restore.
 """

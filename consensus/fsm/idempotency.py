@@ -102,9 +102,8 @@ def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None
 def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
     """Return the task that a pending update with start or a recent duplicate with this key has reached, or None."""
     pending = updates.find_pending_start(store, namespace, key)
-    if (
-        pending is not None or not store.history.recent_names
-    ):  # Every submission has a key, and building a name is expensive.
+    # Every submission has a key, so the expensive name is built only if there are records to search.
+    if pending is not None or not store.history.recent_names:
         return pending
     return read_key_use(archive.find_recent(store, name_submission(namespace, key)))
 

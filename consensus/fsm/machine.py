@@ -193,8 +193,8 @@ class StateMachine:
         """Apply each operation once, and report its result unless its proposer has already received that."""
         store = self._store
         for op, command in zip(ops, commands, strict=True):
-            # An earlier command has passed signals to a run that must exist before this one can address it.
             if store.next_runs:
+                # An earlier command has passed signals to a run that must exist before this one can address it.
                 start_next_runs(store)
             if (outcome := self._dedup.apply_once(op, command, apply_op)) is not ACKNOWLEDGED:
                 store.output.results.append((op.peer, op.incarnation, op.number, outcome))

@@ -180,9 +180,8 @@ def _add_failure_handler(info: TaskInfo, task: Task) -> None:
     info.phase, info.failure_result, info.failure_error = "main", None, None
     if (runtime := task.runtime) is not None:
         info.phase = "failure" if runtime.failure_handler.is_active else "main"
-        info.failure_result = (
-            None if runtime.failure_handler.result is None else render_value(runtime.failure_handler.result)
-        )
+        result = runtime.failure_handler.result
+        info.failure_result = None if result is None else render_value(result)
         info.failure_error = render_error(runtime.failure_handler.error)
 
 

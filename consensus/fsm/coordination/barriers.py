@@ -46,8 +46,8 @@ def arrive(store: Store, command: Arrive) -> Done:
             return _replay_result(store, known, command.key)
     validate_arrival(store, command)
     current = current_generation(store, command.namespace, command.name) or _open(store, command)
-    # A barrier for one use stays passed, so that late parties go through.
     if current.state != "open":
+        # A barrier for one use stays passed, so that late parties go through.
         return result_of(current)
     _shorten_timeout(store, current, command.timeout_ms)
     if known is not None and known.generation == current.number:
@@ -82,8 +82,8 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
         if len(store.barriers.generations.records) + preceding >= MAX_GENERATIONS:
             raise Rejection("too_many_barriers", limit=MAX_GENERATIONS)
         return
-    # The parties of a double barrier have entered it, and have not all left yet.
     if current.entry_generation:
+        # The parties of a double barrier have entered it, and have not all left yet.
         inside = current.parties - current.lost - current.present
         raise Rejection("occupied", field="name", name=command.name, count=inside)
     for field in ("parties", "on_death", "style"):
@@ -202,8 +202,8 @@ def _end(store: Store, generation: BarrierGeneration, state: GenerationState, de
     emit_outcome(store, generation, generation.present, generation.parties)
     if opens_exit:
         _open_exit(store, generation)
-    # This was an exit phase, so the retention of its entry phase begins too.
     if (entered := store.barriers.generations.records.get(generation.entry_generation)) is not None:
+        # This was an exit phase, so the retention of its entry phase begins too.
         with store.barriers.generations.edit(entered):
             entered.until = retained_until
     _drop_if_unused(store, generation)
@@ -226,21 +226,27 @@ def force_end(store: Store, command: ResolveBarrier) -> Done:
 
 
 def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool = False) -> None:
-    """Remove a party whose lease has ended or that has stopped waiting."""
+    """Remove a party whose lease has ended or that has stopped waiting.
+
+    If the others wait for it, the barrier's `on_death` decides whether they continue without it or the barrier breaks.
+    """
     generation = store.barriers.generations.records[arrival.generation]
     current = current_generation(store, arrival.namespace, arrival.name)
-    was_waiting = generation.state == "open" and not generation.entry_generation
+    is_exit_phase = bool(generation.entry_generation)
+    was_waiting = generation.state == "open" and not is_exit_phase
     if was_waiting and generation.on_death == "shrink":
         _move_to_lease(store, arrival, "")  # The record is kept, so that the party can rejoin.
         arrival.is_lost = True
-        _count(store, generation, -1, lost=1)
+        _count(store, generation, present=-1, lost=1)
         return
     _drop_arrival(store, arrival)
-    # The loss matters only if the party was waiting, or if the others will wait for it to leave.
-    if current is None or not (was_waiting or current.entry_generation == generation.number):
+    if current is None:
+        return
+    was_inside = current.entry_generation == generation.number  # It has entered a double barrier, and has not left.
+    if not (was_waiting or was_inside):
         return
     if current.on_death != "break":
-        _count(store, current, 0, lost=1)
+        _count(store, current, present=0, lost=1)
     elif has_withdrawn:
         _end(store, current, "broken", coded("barrier.party_withdrew", party=arrival.party))
     else:

@@ -129,6 +129,7 @@ def _validate(store: Store, command: Acquire) -> None:
     addresses: list[Address] = [(command.kind, command.namespace, name) for name in command.names]
     for address in addresses:
         _validate_name(store, command, address)
+    # The request takes its locks in order. Only its first wait can be checked now, and `grant` checks the later ones.
     for number, address in enumerate(addresses):
         if not is_free_for(store, address, command.share, command.priority):  # The request would wait for this lock.
             if cycle := describe_deadlock(store, (command.lease, command.owner), address, addresses[:number]):
@@ -141,10 +142,8 @@ def _validate_name(store: Store, command: Acquire, address: Address) -> None:
     kind, _, name = address
     if len(command.names) > 1 and _find_ticket(store, command, name) is not None:
         raise Rejection("already_held", field="names", name=name)
-    if (
-        store.locks.index.is_in_use(address)
-        and (limit := store.locks.primitives.records[address].limit) != command.limit
-    ):
+    limit = store.locks.primitives.records[address].limit if store.locks.index.is_in_use(address) else command.limit
+    if limit != command.limit:
         raise Rejection("limit_mismatch", field="limit", kind=kind, name=name, actual=limit, requested=command.limit)
     if command.share > command.limit:
         raise Rejection("too_many_permits", field="permits", count=command.share, limit=command.limit)

@@ -73,13 +73,11 @@ def _predates_recovery(store: Store, session: ClientSession) -> bool:
 
 
 def close_session(store: Store, command: CloseClientSession) -> None:
-    """Close a session. Closing an unknown session succeeds."""
+    """Close a session, unless the command is `only_idle` and it owns something. Closing an unknown one succeeds."""
     session = store.leases.client_sessions.records.get(command.id)
-    if (
-        session is not None
-        and session.state == "live"
-        and not (command.only_idle and store.leases.owns_anything(session.id))
-    ):
+    if session is None or session.state != "live":
+        return
+    if not (command.only_idle and store.leases.owns_anything(session.id)):
         _end(store, session, "closed")
 
 
@@ -133,6 +131,7 @@ def remove_orphan(store: Store, number: int) -> None:
         return
     ticket = store.locks.tickets.records[number]
     session = store.leases.client_sessions.records.get(ticket.lease)
+    # A client that has closed its session has stopped using its locks. Any other holder may still be at work.
     remove_ticket(store, ticket, "released" if session is not None and session.state == "closed" else "lost")
 
 

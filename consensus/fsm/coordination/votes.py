@@ -76,14 +76,17 @@ def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
     decision = decide_vote(vote.rule, vote.quorum, tally, is_over=is_over)
     if decision is None:
         return
-    yes = tally.yes
-    no = tally.no
-    abstained = tally.abstained
-    total = tally.total
     if decision == "undecided":
-        detail = coded("vote.tally_below_quorum", yes=yes, no=no, abstained=abstained, total=total, quorum=vote.quorum)
+        detail = coded(
+            "vote.tally_below_quorum",
+            yes=tally.yes,
+            no=tally.no,
+            abstained=tally.abstained,
+            total=tally.total,
+            quorum=vote.quorum,
+        )
     else:
-        detail = coded("vote.tally", yes=yes, no=no, abstained=abstained, total=total)
+        detail = coded("vote.tally", yes=tally.yes, no=tally.no, abstained=tally.abstained, total=tally.total)
     _decide(store, vote, decision, detail)
 
 

@@ -85,14 +85,16 @@ def is_fully_granted(store: Store, request: int) -> bool:
 
 
 def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) -> LockTicket | None:
-    """Return the record of the lock holder that has the fencing token `fence`, or None.
+    """Return the ticket that holds a lock with a fencing token, or None.
 
-    `numbers` lists the lock records of the expected owner. It is used to speed up the search.
+    `numbers` lists the tickets of the expected owner, and only speeds up the search.
     """
+    if not fence:
+        return None  # It would match a waiter.
     # A lock may have many holders and an owner many locks, but rarely both. Search the shorter list.
     for number in min(store.locks.index.holders.get(address, []), numbers, key=len):
         ticket = store.locks.tickets.records.get(number)
-        if ticket is not None and ticket.fence == fence and fence and ticket.address == address:
+        if ticket is not None and ticket.fence == fence and ticket.address == address:
             return ticket
     return None
 
@@ -136,8 +138,8 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
     name = ticket.remaining[0]
     remaining = ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
-    # The owner has made a separate request for that lock in the meantime, and cannot have two.
     if store.locks.index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
+        # The owner has made a separate request for that lock in the meantime, and cannot have two.
         remove_ticket(store, ticket, "abandoned", coded("lock.other_request", name=name))
         return
     if not is_free_for(store, address, ticket.share, ticket.priority):
@@ -190,8 +192,8 @@ def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> 
         kind = "broken"
         detail = "" if primitive.broken is None else primitive.broken.reason
     emit(store, kind, ticket, detail)
-    # A holder that has lost its lease may not know it yet, so the lock stays unavailable for a while.
     if ticket.fence and ticket.delay_ms and kind == "lost":
+        # A holder that has lost its lease may not know it yet, so the lock stays unavailable for a while.
         with store.locks.primitives.edit(primitive):
             primitive.delayed_until = max(primitive.delayed_until, store.now.elapsed + ticket.delay_ms)
     close_if_idle(store, primitive)

@@ -58,8 +58,8 @@ def _purge_one(store: Store, target: PurgedTask) -> str:
     if tombstone is not None:
         if is_needed(store, task):
             return "needed"
-        # The task has a newer row than the one that the operator saw, for example after a retry.
         if tombstone.end_seq != row.last_seq:
+            # The task has a newer row than the one that the operator saw, for example after a retry.
             return "changed"
         drop(store, tombstone)
     elif is_purged(store, row.last_seq):

@@ -144,14 +144,17 @@ def record_floor(store: Store) -> None:
 
 
 def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
-    """Return the cluster monotonic time from which no clock correction can bring an expired row back."""
-    # The row had already expired when the limits last changed.
-    if ended_age < (store.now.failures_kept_from if is_failure else store.now.history_kept_from):
-        return 0
+    """Return the cluster monotonic time at which a row that has ended at `ended_age` may be deleted.
+
+    That is the end of its retention period, not counting any downtime that a clock correction could still revoke.
+    """
+    kept_from = store.now.failures_kept_from if is_failure else store.now.history_kept_from
+    if ended_age < kept_from:
+        return 0  # The row had already expired when the limits last changed.
     clocks = store.now.adjustments
-    # This converts the age of a row to monotonic time, as if all unconfirmed downtime were revoked later.
-    offset_ms = clocks.revoked_ms + clocks.unconfirmed_ms - clocks.downtime_ms
-    return max(0, ended_age + retention_ms(store, is_failure) + offset_ms)
+    confirmed_downtime_ms = clocks.downtime_ms - clocks.revoked_ms - clocks.unconfirmed_ms
+    expiry_age = ended_age + retention_ms(store, is_failure)
+    return max(0, expiry_age - confirmed_downtime_ms)
 
 
 def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
@@ -237,7 +240,7 @@ def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint
         block.dropped_signals = max(0, block.dropped_signals + change * footprint.dropped_signals)
     block.size_bytes += size_bytes
     block.tasks += tasks
-    store.history.index.pool_of(share.is_failure).add(share, size_bytes, tasks)
+    store.history.index.add_usage(share, size_bytes, tasks)
 
 
 def enforce_limits(store: Store) -> None:

@@ -168,19 +168,20 @@ class ClaimableTasks:
         return [pool for pool in status.pools if pool.peer not in lacking] if lacking else status.pools
 
     def is_held_back(self, task: Task | NewTask) -> bool:
-        """Return whether a task that is about to become ready must wait behind an obstacle, like those before it.
+        """Return whether a quota, a circuit breaker or a pause is holding back the tasks that are like `task`.
 
-        The obstacle may be gone by the time that a claim is applied, and the claim would then overtake those tasks.
+        A peer must not claim such a task in advance. The obstacle may be gone by the time that the claim is applied, and
+        the task would then overtake those that have been waiting.
         """
         store = self._store
         if self._awaited and ("namespace", task.namespace) in self._awaited:
             return True
         if store.breaker_index.tripped and breakers.blocks(store, "handler", task.handler):
             return True
-        paused = store.pauses.records
-        return bool(paused) and not paused.keys().isdisjoint(
-            pauses.pause_scopes(task.namespace, task.queue, task.handler)
-        )
+        if not store.pauses.records:
+            return False
+        scopes = pauses.pause_scopes(task.namespace, task.queue, task.handler)
+        return not store.pauses.records.keys().isdisjoint(scopes)
 
     def is_awaited(self, running: Task) -> bool:
         """Return whether the end of an attempt can make other ready tasks claimable."""
@@ -239,7 +240,7 @@ class ClaimableTasks:
             elif reason == NO_FREE_PEER:
                 awaited.add(RESOURCES_SCOPE)
         scopes = pauses.pause_scopes(task.namespace, task.queue, handler)
-        # A class that needs resources must be evaluated again both when they are freed and when they are taken.
+        # A class that needs resources must be evaluated again whenever they are freed or taken.
         if RESOURCES_SCOPE in awaited or (pools and task.options is not None and task.options.requires):
             scopes += (RESOURCES_SCOPE,)
         self._set_obstacles(task_class, status, tuple(pools), frozenset(awaited), scopes)

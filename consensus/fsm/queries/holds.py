@@ -94,11 +94,13 @@ class HoldQueries:
     def _parent_of(self, task: TaskId) -> TaskId | None:
         """Return the parent of an unfinished task, or of an ended workflow whose children have not stopped."""
         live = self._store.tasks.records.get(task)
-        abandoned = self._store.workflows.abandoned.records.get(task)
         if live is not None:
             return None if live.lineage is None else live.lineage.parent
-        # An ended workflow names its parent in the outcome that is withheld from that parent.
-        return None if abandoned is None or abandoned.call is None else abandoned.call[0]
+        abandoned = self._store.workflows.abandoned.records.get(task)
+        if abandoned is None or abandoned.call is None:
+            return None
+        parent, _withheld_outcome = abandoned.call
+        return parent
 
 
 def _waits_for_runs(schedule: ScheduleRecord, run_count: int) -> bool:

@@ -84,8 +84,8 @@ def reserving_peer(store: Store, router: ArgumentRouter, task: Task, elapsed: in
         if task.current_handler not in session.info.handlers or not session.slots:
             continue
         reason = class_blocking_reason(store, task, session)
-        # A peer can start the task right now, so it needs no reservation.
         if not reason and slot_usage_for(store, session, task.current_handler).free > 0:
+            # A peer can start the task right now, so it needs no reservation.
             return ""
         if reason == NO_FREE_PEER:
             suitable.append(session.peer)

@@ -193,8 +193,8 @@ class ArgumentRouter:
         with_version = [session.peer for session in serving if has_version(store, session, task)]
         versions = {peer: version_for(store, task, peer) for peer in with_version}
         route = {peer: "" for peer in with_version if _accepts(record.declaration_on(peer), versions[peer], args)}
-        # The version that the rollout selects rejects the arguments everywhere, so try its other version.
         if not route and with_version:
+            # The version that the rollout selects rejects the arguments everywhere, so try its other version.
             route = {
                 session.peer: version
                 for session in serving

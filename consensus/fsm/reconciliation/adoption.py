@@ -62,8 +62,8 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
         failures.succeed(store, task, outcome.result)
     else:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
-    # The task will run again, and the stamp must not describe that attempt.
     if task.runtime is not None and task.id in store.tasks.records:
+        # The task will run again, and the stamp must not describe that attempt.
         task.runtime.island_stamp = 0
 
 
@@ -90,8 +90,8 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     transitions.keep_until_stopped(store, task, needs_stack=False)
     transitions.stop(store, task)
     store.timers.stop_expiry(task)
-    # The uploaded attempt has run the task's own handler, which may have another throttle.
     if task.is_in_failure_handler:
+        # The uploaded attempt has run the task's own handler, which may have another throttle.
         store.throttle_index.adjust(task, -1)
         runtime_of(task).clear_failure()
         store.throttle_index.adjust(task, 1)

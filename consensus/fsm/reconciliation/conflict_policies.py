@@ -53,8 +53,9 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
     if task is None or options is None or not options.merge:
         _escalate(store, conflict, coded("conflict.no_merge_handler"))
         return
-    results = _store_result(store, task.result), _store_result(store, conflict.island.result)
-    args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % (results[0].encode(), results[1].encode())
+    cluster_id = _store_result(store, task.result)
+    island_id = _store_result(store, conflict.island.result)
+    args = b'{"cluster":{"$result":"%s"},"island":{"$result":"%s"}}' % (cluster_id.encode(), island_id.encode())
     new = NewTask(
         _new_id(store),
         options.merge,
@@ -62,7 +63,7 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
         namespace=task.namespace,
         queue=task.queue,
         priority=task.priority,
-        after=results,
+        after=(cluster_id, island_id),
         timeout_ms=task.timeout_ms,
         retry=Retry(max=MERGE_RETRIES),
         labels=task.labels,
@@ -140,16 +141,17 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     This is called when the conflict is created. If the policy needs the outcome of an attempt that is still running in
     the cluster, it is called again when the task ends.
     """
-    island = conflict.island
     cluster = conflict.cluster
     rule = conflict.rule
-    if not _may_have_effects(island):
-        conflicts.settle(store, conflict, "cluster")
+    if not _may_have_effects(conflict.island):
+        conflicts.settle(store, conflict, "cluster")  # There is nothing to keep, to undo or to ask about.
     elif rule == "ask":
         _escalate(store, conflict, coded("conflict.manual"))
     elif rule == "compensate":
         compensate(store, conflict)
-    elif cluster is None or conflict.cause == "key_reused" or island.state is FAILED or _has_majority(store, conflict):
+    elif cluster is None or conflict.cause == "key_reused":
+        conflicts.settle(store, conflict, "cluster")  # The cluster has no task that could take the result.
+    elif conflict.island.state is FAILED or _has_majority(store, conflict):
         conflicts.settle(store, conflict, "cluster")
     elif cluster.state is FAILED or (rule == "keep_first" and cluster.state not in TERMINAL_STATES):
         accept_island_result(store, conflict)  # The cluster's attempt has failed, or will end after the minority's.
@@ -201,7 +203,7 @@ def _may_have_effects(island: ConflictSide) -> bool:
 
 def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
     """Return the current record of the task whose results conflict, or None if the task has been purged."""
-    if conflict.task in store.tasks.records or conflict.task in store.history.tombstones.records:
+    if store.knows_task(conflict.task):
         return store.find_task(conflict.task)
     task = unpack_task(conflict.record) if conflict.record else None
     # A task cannot be revived if a newer one has taken its idempotency key.
@@ -311,6 +313,7 @@ def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveCo
     """Reject a resolution that is not possible for a conflict."""
     options = conflict.options or conflicts.DEFAULT_OPTIONS
     if command.resolution == "island" and conflict.offline_result is not None:
+        # This raises `Rejection` if the result cannot be replaced.
         _replaceable_task(store, conflict, conflict.offline_result)
     if command.resolution == "compensate" and options.compensation is None:
         raise Rejection("impossible.no_compensation", field="keep")

@@ -74,7 +74,7 @@ def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
 
     The task is looked up by ID first, and then by idempotency key.
     """
-    if offline_result.task in store.tasks.records or offline_result.task in store.history.tombstones.records:
+    if store.knows_task(offline_result.task):
         return offline_result.task
     new = offline_result.new
     return store.tasks.keys.get((new.namespace, new.key)) if new is not None and new.key else None
@@ -209,11 +209,10 @@ def record_ended_tasks(store: Store) -> None:
 
 def next_expiry(store: Store, timer: tuple[int, int]) -> int:
     """Return the cluster monotonic time (ms) at which a settled conflict is deleted, or 0 if the table is too large."""
-    has_too_many = (
-        len(store.reconciliation.conflicts.records) > CONFLICTS_MAX
-        or store.reconciliation.index.size > CONFLICT_BYTES_MAX
-    )
-    return 0 if has_too_many else timer[0]
+    until, _ = timer
+    tables = store.reconciliation
+    has_too_many = len(tables.conflicts.records) > CONFLICTS_MAX or tables.index.size > CONFLICT_BYTES_MAX
+    return 0 if has_too_many else until
 
 
 def expire(store: Store, timer: tuple[int, int]) -> None:

@@ -81,8 +81,8 @@ def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: 
         episode.joined += 1
         return "adopted"
     assert offline_result.new is not None
-    # The task has already run, so it is too late to reject it for a quota.
     if store.namespaces.records and rejection_of(namespaces.check_quotas, store, (offline_result.new,)):
+        # The task has already run, so it is too late to reject it for a quota.
         episode.over_quota += 1
     adopt(store, admit(store, offline_result.new), offline_result)
     episode.taken += 1

@@ -105,15 +105,6 @@ class HistoryPool:
         self.by_bytes = ShareRanking(attrgetter("size_bytes"))
         self.by_tasks = ShareRanking(attrgetter("tasks"))
 
-    def add(self, share: HistoryShare, size_bytes: int, tasks: int) -> None:
-        """Change the totals of a share and of this pool together. The amounts can be negative."""
-        share.size_bytes += size_bytes
-        share.tasks += tasks
-        self.size_bytes += size_bytes
-        self.tasks += tasks
-        self.by_bytes.changed[share.namespace] = share
-        self.by_tasks.changed[share.namespace] = share
-
 
 class HistoryIndex:
     """In-memory index of the shares, rebuilt on restore."""
@@ -150,3 +141,13 @@ class HistoryIndex:
                 self._floors[share.id] = share.floor
             else:
                 del self._floors[share.id]
+
+    def add_usage(self, share: HistoryShare, size_bytes: int, tasks: int) -> None:
+        """Change the totals of a share and of its pool together. The amounts can be negative."""
+        share.size_bytes += size_bytes
+        share.tasks += tasks
+        pool = self.failures if share.is_failure else self.ordinary
+        pool.size_bytes += size_bytes
+        pool.tasks += tasks
+        pool.by_bytes.changed[share.namespace] = share
+        pool.by_tasks.changed[share.namespace] = share

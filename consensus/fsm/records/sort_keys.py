@@ -36,13 +36,13 @@ def seq_in(number: int) -> int:
 
 
 def order_key(task: Task) -> int:
-    """Return a task's sort key in its queue: its priority, and then the time at which it became ready."""
+    """Return a task's sort key in its queue: its priority, then the time at which it became ready, then its `seq`."""
     runtime = task.runtime
-    is_moved = runtime is not None and (
-        runtime.position.boost_ms or runtime.position.is_promoted or runtime.inherited.priority
-    )
-    if task.options is None and not task.priority and not is_moved:  # Inlined fast path.
-        return task.ready_elapsed << SEQ_BITS | task.seq
+    is_plain = task.options is None and not task.priority
+    if is_plain and runtime is not None:
+        is_plain = not (runtime.position.boost_ms or runtime.position.is_promoted or runtime.inherited.priority)
+    if is_plain:
+        return task.ready_elapsed << SEQ_BITS | task.seq  # This equals the result below, and needs no calls.
     return with_seq(task.ready_elapsed - priority_offset_of(task), task.seq) - sort_priority(task) * PRIORITY_UNIT
 
 

@@ -180,21 +180,24 @@ def next_release(is_failure: bool, store: Store, end_seq: int) -> int:
 
 
 def release(is_failure: bool, store: Store, end_seq: int) -> None:
-    """Release the blobs of the oldest row if it has expired. Otherwise expire a row of the largest namespace early."""
-    if (
-        retention.deletion_time(store, store.history.blob_rows.records[end_seq].ended_age, is_failure)
-        <= store.now.elapsed
-    ):
+    """Release the blobs of a pool's oldest row if it has expired. Otherwise the pool is over its budget."""
+    oldest = store.history.blob_rows.records[end_seq]
+    if retention.deletion_time(store, oldest.ended_age, is_failure) <= store.now.elapsed:
         store.history.blob_rows.drop(end_seq)
-        return
+    else:
+        _expire_early(store, is_failure)
+
+
+def _expire_early(store: Store, is_failure: bool) -> None:
+    """Delete the oldest row with blobs of the namespace that has the most bytes of them in a pool."""
     pool = store.blob_index.pool_of(is_failure)
     # Among namespaces of the same size, take the one with the oldest row.
     largest = max(pool.by_namespace, key=lambda name: (pool.namespace_bytes.get(name, 0), -pool.by_namespace[name][0]))
     record = store.history.blob_rows.drop(pool.by_namespace[largest][0])
-    if retention.is_retained(store, record.rows[0]):
+    own_row = record.rows[0]
+    if retention.is_retained(store, own_row):
         retention.report_early_expiry(store, store.history.shares.records[is_failure, largest], 1, "blob_bytes")
     for footprint in record.rows:
         retention.delete_rows(store, footprint)
-    # The row is that of a task, whose archive may have a copy that refers to the blobs too.
-    if record.rows[0].tasks:
+    if own_row.tasks:  # The archive of a task may have a copy, which refers to the blobs too.
         archive.drop_copy(store, record.task)

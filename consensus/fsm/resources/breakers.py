@@ -67,6 +67,7 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
     rule = store.bounds.peer_breaker
     records = store.breakers.records
     handler = task.current_handler
+    # A breaker has no record until an attempt fails, so that healthy handlers cost nothing.
     if totals.failed or ("handler", handler) in records:
         _update_breaker(store, "handler", handler, task.fence, totals)
     # Any failure makes all peers count their outcomes for a while, so that they can be compared.
@@ -79,8 +80,8 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
 def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, totals: WindowTotals) -> None:
     """Count the outcome of the attempt with the token `fence` in one breaker, and open or close it."""
     rule = rule_of(store, kind, name)
-    # The breaker has been removed from the configuration.
     if rule is None:
+        # The breaker has been removed from the configuration.
         if (kind, name) in store.breakers.records:
             store.breakers.drop((kind, name))
         return

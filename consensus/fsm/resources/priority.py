@@ -81,14 +81,9 @@ def update_boost(store: Store, task: Task) -> None:
     The caller must have marked the task as changed with `touch` and removed it from the ready queue.
     """
     runtime = task.runtime or EMPTY_RUNTIME
-    # Most tasks have no input to a boost, and no earlier boost to remove.
-    if not (
-        task.deadline_ms
-        or task.failures
-        or runtime.inherited.latest_ms
-        or runtime.inherited.tail_ms
-        or runtime.position.boost_ms
-    ):
+    inherited = runtime.inherited
+    has_inputs = task.deadline_ms or task.failures or inherited.latest_ms or inherited.tail_ms
+    if not has_inputs and not runtime.position.boost_ms:
         return
     inputs = PriorityInputs(
         task.current_handler,
@@ -97,9 +92,9 @@ def update_boost(store: Store, task: Task) -> None:
         effective_priority(task),
         store.scheduling_ms,
         task.deadline_ms,
-        runtime.inherited.latest_ms,
+        inherited.latest_ms,
         expected_ms(store, task.current_handler),
-        runtime.inherited.tail_ms,
+        inherited.tail_ms,
         task.failures,
     )
     # A deadline or a dependent task must not let a workflow overtake an earlier one with the same throttle.

@@ -48,8 +48,8 @@ def set_rollout(store: Store, command: SetRollout) -> None:
         if same_variants and known.rule == command.rule:
             changed.old_stats = known.old_stats
             changed.new_stats = known.new_stats
-        # The buckets of the window belong to the old rule.
         elif same_variants:
+            # The buckets of the window belong to the old rule.
             changed.old_stats = _without_window(known.old_stats)
             changed.new_stats = _without_window(known.new_stats)
     store.rollouts.put(changed)

@@ -67,14 +67,18 @@ def activate(store: Store, command: ActivateShard) -> None:
 
 
 def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecord:
-    """Make a recovered group replace the known group of its shard, even one that was recovered with a later clock."""
-    known = local.groups.get(local.name, local.group).generation
-    # The generation is the time of the recovery. If that is not later, a clock was wrong, and it must still rise.
-    generation = recovery_ms if recovery_ms > known else min(known + FALLBACK_JUMP // TOKENS_PER_MS, MAX_GENERATION)
-    now = store.now
+    """Return the record of a shard whose recovered group replaces the group that is known to serve it.
+
+    The group with the highest generation serves a shard, and issues higher tokens than all earlier groups.
+    """
+    known_generation = local.groups.get(local.name, local.group).generation
+    if recovery_ms > known_generation:
+        generation = recovery_ms
+    else:  # A clock was wrong at this or an earlier recovery, but the generation must still rise.
+        generation = min(known_generation + FALLBACK_JUMP // TOKENS_PER_MS, MAX_GENERATION)
+    store.now.fence = max(store.now.fence, token_floor(generation))
+    store.now.version = max(store.now.version, token_floor(generation))
     group = replace(local.group, generation=generation)
-    now.fence = max(now.fence, token_floor(generation))
-    now.version = max(now.version, token_floor(generation))
     groups = {**local.groups, local.name: group}
     return replace(local, group=group, groups=groups, recovery_ms=recovery_ms, is_replaced=False)
 
@@ -136,8 +140,8 @@ def record_owners(store: Store, command: RecordOwners) -> None:
     for record in command.owners:
         if record.epoch > _epoch_of(store, record.namespace):
             _put_owner(store, record)
-            # The namespace's tokens and versions must keep increasing in this shard.
             if record.owner == local.name:
+                # The namespace's tokens and versions must keep increasing in this shard.
                 now.fence = max(now.fence, min(record.fence, MAX_INHERITED_TOKEN))
                 now.version = max(now.version, min(record.version, MAX_INHERITED_TOKEN))
 

@@ -78,8 +78,8 @@ class FairScheduler(Generic[C]):
         member.virtual_time = max(recorded, self.clock)
         if member.virtual_time != recorded:
             self._put(self._key(member.name), member.virtual_time)
-        # Competition begins, so the first member must be indexed too.
         if len(self.members) == 2:
+            # Competition begins, so the first member must be indexed too.
             self._index_members()
         elif self._active.head:
             self._active.add((member.virtual_time, member.name))
@@ -95,13 +95,13 @@ class FairScheduler(Generic[C]):
             self._active.remove((member.virtual_time, member.name))
             if len(self.members) == 1:
                 self._active = SortedIndex()
-        # A member that is ahead keeps its record, or it could shed its usage by being idle for a moment.
         if member.virtual_time > self.clock:
+            # A member that is ahead keeps its record, or it could shed its usage by being idle for a moment.
             self._idle.add((member.virtual_time, member.name))
         elif member.virtual_time:
             self._shares.drop(self._key(member.name))
-        # Nobody competes any more, so the accounts start again from zero, a bounded number at a time.
         if not self.members and (self.clock or self._idle.head):
+            # Nobody competes any more, so the accounts start again from zero, a bounded number at a time.
             for _ in range(min(IDLE_DROP_BATCH, len(self._idle))):
                 self._drop_first_idle()
             if not self._idle.head and self.clock:
@@ -118,7 +118,7 @@ class FairScheduler(Generic[C]):
         """Count one started task against the fair share of a namespace or queue, by advancing its virtual time."""
         if len(self.members) < 2:
             return
-        start = max(member.virtual_time, self.clock - MAX_LAG)
+        start = max(member.virtual_time, self.clock - MAX_LAG)  # This limits how far a member can catch up.
         self._active.remove((member.virtual_time, member.name))
         member.virtual_time = start + SCALE // weight
         self._active.add((member.virtual_time, member.name))

@@ -23,6 +23,6 @@ def check_owned(store: Store, namespaces: Iterable[str]) -> None:
             raise Rejection("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
         if local.is_replaced:
             raise Rejection("wrong_shard.group", shard=local.name)
-        # The other shards have not yet accepted this one as the default shard.
         if not local.is_active:
+            # The other shards have not yet accepted this one as the default shard.
             raise Rejection("wrong_shard.new", shard=local.name)

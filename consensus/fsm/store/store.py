@@ -334,13 +334,13 @@ class Store(Tables):
     def derive_unused_id(self, origin: TaskId, label: str) -> TaskId:
         """Return an ID that no task has, for a new run of a workflow. All peers derive the same one."""
         run = ulid.derive(origin, label, self.now.id_key)
-        while (
-            run in self.tasks.records
-            or run in self.history.tombstones.records
-            or run in self.workflows.journals.records
-        ):
+        while self.knows_task(run) or run in self.workflows.journals.records:
             run = ulid.derive(run, "run", self.now.id_key)
         return run
+
+    def knows_task(self, task: TaskId) -> bool:
+        """Return whether a task is unfinished or has a tombstone. Any other can be found only in the history."""
+        return task in self.tasks.records or task in self.history.tombstones.records
 
     def next_ticket(self) -> int:
         """Return a new number for a lock request, barrier generation, barrier arrival, vote, update or signal."""
@@ -525,6 +525,7 @@ class Store(Tables):
         count = counts.by_queue[name] = counts.by_queue.get(name, 0) + change
         if not count:
             del counts.by_queue[name]
+
         if state is READY:
             counts.ready += change
             if task.options is None and not self.stopping_counts:  # Nothing can keep such a task out of the queue.
@@ -532,24 +533,22 @@ class Store(Tables):
             else:
                 self._index_ready(task, change)
         elif state is RUNNING:
+            # An attempt counts against its peer's slots and resources, its namespace's quota and its throttle.
             counts.running += change
-            self._index_running(task, change)
+            set_in_group(self.running, task.peer, task.id, task if change > 0 else None)
+            handler = task.handler if task.runtime is None else task.current_handler
+            self.resource_usage.attempts.adjust((task.peer, handler), change)
+            if task.namespace in self.namespaces.records:
+                self._note_quota_usage(task.namespace)
+            if task.options is not None:
+                self._count_resources(task.peer, task.options.requires, change)
+                self.throttle_index.adjust_holder(key_of(task), task.id, change)
+
         if state is SCHEDULED or (state is RUNNING and task.due_ms):
             self.timers.adjust(task, change)
         # The usual task is not held, and need not be removed from indexes that are empty.
         if state is HELD or task.reason or self.held.parked or self.held.by_root:
             self.held.adjust(task, change)
-
-    def _index_running(self, task: Task, change: int) -> None:
-        """Count an attempt against the slots and resources of its peer, its namespace's quota and its throttle."""
-        set_in_group(self.running, task.peer, task.id, task if change > 0 else None)
-        handler = task.handler if task.runtime is None else task.current_handler
-        self.resource_usage.attempts.adjust((task.peer, handler), change)
-        if task.namespace in self.namespaces.records:
-            self._note_quota_usage(task.namespace)
-        if task.options is not None:
-            self._count_resources(task.peer, task.options.requires, change)
-            self.throttle_index.adjust_holder(key_of(task), task.id, change)
 
     def _index_ready(self, task: Task, change: int) -> None:
         """Add a ready task to the queue in which it waits, or remove it. It is in none while it awaits its key."""

@@ -130,8 +130,8 @@ class StateTable(Generic[K, R]):
 
     def _touch_and_save(self, key: K) -> None:
         """Mark a record as changed, and first save the value that it had when the snapshot began."""
-        # The snapshot began with no touched records, so this one has been saved already.
         if key in self.touched:
+            # The snapshot began with no touched records, so this one has been saved already.
             return
         self.touched[key] = None
         record = self.records.get(key)

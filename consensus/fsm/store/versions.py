@@ -92,8 +92,8 @@ def runnable_keys(store: Store, session: PeerSession, keys: SortedInts) -> Itera
     handler = by_seq[seq_in(keys.head[0])].current_handler
     rollout = handler_rollout(store, handler)
     available = versions_of(session.info, handler)
-    # Without pinned versions or a missing variant, the peer can run every task, and none must be examined.
     if not store.is_workflow(handler) and (rollout is None or {rollout.old, rollout.new} <= set(available)):
+        # Without pinned versions or a missing variant, the peer can run every task, and none must be examined.
         return keys
     return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[seq_in(key)]))
 

@@ -132,8 +132,8 @@ def _release(store: Store, task: Task, command: MakeReady) -> None:
     store.tasks.touch(task.id)
     store.leave(task)
     task.peer_failures = 0
-    # The task was held instead of failed, so it needs new retries and a new total timeout.
     if task.reason == transitions.NEEDS_INTERVENTION:
+        # The task was held instead of failed, so it needs new retries and a new total timeout.
         task.failures = 0
         restart_total_timeout(store, task)
     if command.not_before_ms is not None:

@@ -50,7 +50,8 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
     """
     record = store.checkpoints.drop(task.id) if task.id in store.checkpoints.records else TaskCheckpoints(task.id)
     record.last += 1
-    record.final = record.last if is_final else record.final
+    if is_final:
+        record.final = record.last
     if record.chosen and task.fence > record.chosen_at:
         # This attempt resumed from the selected checkpoint, so later checkpoints belong to an abandoned run.
         record.saved = [saved for saved in record.saved if saved.number <= record.chosen]
@@ -59,8 +60,9 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
     # Make room by deleting the oldest checkpoints, but keep the one that an operator has chosen.
     surplus = max(0, len(record.saved) + 1 - store.bounds.checkpoints_per_task)
     evicted = [saved for saved in record.saved if saved.number != record.chosen][:surplus]
+    kept = [saved for saved in record.saved if saved not in evicted]
     new = SavedCheckpoint(record.last, task.attempt, task.fence, store.now.stamp, checkpoint.state, checkpoint.checksum)
-    record.saved = [*(saved for saved in record.saved if saved not in evicted), new]
+    record.saved = [*kept, new]
     store.checkpoints.put(record)
     return record.last
 

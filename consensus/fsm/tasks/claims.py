@@ -32,8 +32,8 @@ def claim(store: Store, command: Claim) -> Done:
     fences = []
     for task_id, attempts in command.tasks:
         task = tasks.get(task_id)
-        # Its last dependency may have ended earlier in this log entry.
         if task is not None and task.state is BLOCKED:
+            # Its last dependency may have ended earlier in this log entry.
             notify_early(store, task)
         if task is None or task.state is not READY or task.started_attempts != attempts:
             fences.append("")

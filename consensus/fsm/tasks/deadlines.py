@@ -79,13 +79,10 @@ def restart_total_timeout(store: Store, task: Task) -> None:
 
     This is called when an operator makes the task ready.
     """
-    if (
-        task.runtime is None
-        or task.runtime.limits.total_due
-        or task.runtime.is_cancelling
-        or task.is_in_failure_handler
-    ):
+    if task.runtime is None or task.runtime.limits.total_due:
         return
+    if task.runtime.is_cancelling or task.is_in_failure_handler:
+        return  # The total timeout does not apply to a cleanup or to a failure handler.
     with store.timers.edit_limits(task):
         start_total_timeout(store, task)
 

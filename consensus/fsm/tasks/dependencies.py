@@ -28,12 +28,10 @@ def notify_early(store: Store, task: Task) -> None:
     Housekeeping runs after all commands of a log entry. That is too late for a claim that follows the completion of the
     task's last dependency in the same entry.
     """
-    while (
-        task.state is BLOCKED
-        and store.early_notifications < MAX_EARLY_NOTIFICATIONS
-        and store.history.notify_queue.head
-    ):
-        notify_next(store, store.history.tombstones.records[store.history.notify_queue.head[0][1]])
+    queue = store.history.notify_queue.head
+    while task.state is BLOCKED and queue and store.early_notifications < MAX_EARLY_NOTIFICATIONS:
+        _, ended = queue[0]
+        notify_next(store, store.history.tombstones.records[ended])
         store.early_notifications += 1
 
 
@@ -73,8 +71,8 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
     if ended.state is State.FAILED:
         message = coded("dependency.failed", task=ended.id)
-        # The causes let a bulk retry find this task. Those of another namespace must not be revealed.
         if ended.namespace == task.namespace and (dependency := ended.record) is not None:
+            # The causes let a bulk retry find this task. Those of another namespace must not be revealed.
             store.tasks.touch(task.id)
             runtime_of(task).skipped_for = list_skip_causes(dependency) or list_causes(dependency)
     else:
@@ -83,12 +81,11 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
 
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:
-    """Mark a manually retried task as pending again for the dependent tasks that are still blocked."""
-    waiting = store.graph.dependents.get(ended.id, ())
-    notified = len(waiting) if ended.notify_state is NotifyState.COMPLETE else bisect_right(waiting, ended.notified_seq)
-    for seq in waiting[:notified]:
+    """Make the dependents that were told of a task's end wait for it again, because it is being retried."""
+    for seq in store.graph.dependents.get(ended.id, ()):
+        if ended.notify_state is NotifyState.PENDING and seq > ended.notified_seq:
+            return  # The remaining dependents have not been told yet.
         task = store.by_seq[seq]
-        # A task that no longer waits has already acted on the outcome.
-        if task.pending_dependencies:
+        if task.pending_dependencies:  # A task that no longer waits has already acted on the outcome.
             store.tasks.touch(task.id)
             task.pending_dependencies += 1

@@ -212,8 +212,8 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     signals.hand_over_unread(store, task, State.FAILED)
     closing.close_journal(store, task, has_succeeded=False)
     declared = store.declaration_of(task.current_handler)
-    # The handler will undo the workflow's calls, so a retry cannot continue from their results.
     if runtime.has_journal and declared is not None and declared.compensates:
+        # The handler will undo the workflow's calls, so a retry cannot continue from their results.
         runtime.note_obstacle("compensated")
     task.state = State.READY
     task.reason = ""

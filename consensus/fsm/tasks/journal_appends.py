@@ -55,7 +55,7 @@ def append(store: Store, command: AppendJournal) -> Done:
         appends.load_signals(store, task, command)
         return Done()
     calls = {event.call: event for event in command.records if isinstance(event, Called)}
-    # The runtime holds a workflow at the limit by itself. The room above it is for the calls of a cleanup.
+    # The runtime holds a workflow that reaches the limit. This check is only a backstop, so it allows twice as much.
     if calls and journals.used_fraction(store, record) >= 2:
         raise Rejection("journal_full", task=task.id)
     if _has_side_effects(command):

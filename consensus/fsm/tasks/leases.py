@@ -73,8 +73,8 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
             task.error = replace(task.error, traceback=stack)
         return
     tombstone = store.history.tombstones.records.get(attempt.task)
-    # After a retry, the task's error belongs to another attempt.
     if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
+        # After a retry, the task's error belongs to another attempt.
         return
     if task.state is State.CANCELLED:
         message = None if task.reason else coded("task.cancelled")

@@ -139,11 +139,11 @@ def _check_key_holders(store: Store, task: Task) -> None:
 def _resolve_dependencies(store: Store, submission: submit.SubmissionPlan, task: Task, command: RetryTask) -> None:
     """Find the outcome of each dependency of a retried task, or reject the retry if one is no longer retained."""
     copy = archive.find_copy(store, task)
-    found = {finished.id: finished for finished in (*(copy.dependencies if copy else ()), *command.found)}
+    archived = [] if copy is None else copy.dependencies
+    # What the proposer has found in the history replaces the outcome that the task has archived.
+    found = {finished.id: finished for finished in (*archived, *command.found)}
     for dependency in task.after:
-        if not (
-            dependency in found or dependency in store.tasks.records or dependency in store.history.tombstones.records
-        ):
-            store.check_lookup(command.lookup_index)
+        if dependency not in found and not store.knows_task(dependency):
+            store.check_lookup(command.lookup_index)  # The dependency may have just moved to the history.
             raise Rejection("dependency_lost", task=task.id, dependency=dependency)
         submit.resolve_dependency(store, submission, found.get(dependency), dependency, command.lookup_index)

@@ -77,12 +77,13 @@ def set_schedule(store: Store, command: SetSchedule) -> None:
         _check_not_declared(old)
     elif len(store.schedules.records) >= MAX_SCHEDULES:
         raise Rejection("too_many_schedules", limit=MAX_SCHEDULES)
-    size = len(command.spec.task.args) - (len(old.spec.task.args) if old is not None else 0)
-    if size > 0:
-        store.check_live_bytes(size)
+    more_bytes = len(command.spec.task.args) - (0 if old is None else len(old.spec.task.args))
+    if more_bytes > 0:
+        store.check_live_bytes(more_bytes)
     schedule = old or _add(store, command.namespace, command.name, command.spec)
     with store.schedules.edit(schedule):
-        if _replace_spec(store, schedule, command.spec) or not schedule.next_ms:
+        has_new_timing = _replace_spec(store, schedule, command.spec)
+        if has_new_timing or not schedule.next_ms:
             _set_next(store, schedule, _checked_next_ms(store, command))
 
 
@@ -136,8 +137,8 @@ def resume_schedule(store: Store, command: ResumeSchedule) -> None:
     schedule = _existing(store, command)
     if not schedule.paused:
         return
-    # The proposer has computed the next occurrence from a definition that has changed since.
     if schedule.generation != command.generation:
+        # The proposer has computed the next occurrence from a definition that has changed since.
         raise Rejection("conflict", schedule=schedule.full_name)
     with store.schedules.edit(schedule):
         schedule.paused = False
@@ -187,9 +188,13 @@ def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int
 
 
 def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int = MAX_MS) -> None:
-    """Set the next occurrence, or 0 if the one after `last_ms` is unknown, and record that earlier ones are done."""
-    done_ms = next_ms - 1 if next_ms else last_ms
+    """Set the next occurrence, and record that the earlier ones are done.
+
+    If `next_ms` is 0, the leader must compute it. The occurrences up to `last_ms`, or else up to now, are then done.
+    """
     schedule.next_ms = next_ms
+    done_ms = next_ms - 1 if next_ms else last_ms
+    # `starts_ms` is on the clock of the timestamps, which is ahead of the scheduling time after a setback.
     schedule.starts_ms = min(store.wall_ms, done_ms + store.now.adjustments.setback_ms)
 
 
@@ -233,14 +238,15 @@ def unfinished_runs(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
 def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, overlap: str) -> None:
     """Create a task, queue the occurrence or skip it, according to the overlap policy."""
     store.schedules.touch(schedule.address)
-    runs = unfinished_runs(store, schedule)
-    live_count = len(live_tasks(store, schedule))
+    has_runs = bool(unfinished_runs(store, schedule))
+    must_queue = overlap == "queue" and (has_runs or schedule.waiting)
+    is_at_limit = len(live_tasks(store, schedule)) >= MAX_LIVE if overlap == "allow" else has_runs
     if overlap == "replace":
         _replace_runs(store, schedule, occurrence)
-    elif overlap == "queue" and (runs or schedule.waiting) and len(schedule.waiting) < MAX_WAITING:
+    elif must_queue and len(schedule.waiting) < MAX_WAITING:
         with store.schedules.edit(schedule):
             schedule.waiting = [*schedule.waiting, occurrence]
-    elif (runs and overlap in ("skip", "queue")) or (live_count >= MAX_LIVE and overlap == "allow"):
+    elif is_at_limit:
         schedule.skipped += 1
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
     else:
@@ -283,6 +289,7 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
         occurrence_ms=occurrence.occurrence_ms,
         priority_offset_ms=occurrence.priority_offset_ms,
     )
+    # A manual run has no time of occurrence, so its deadline counts from now.
     since_ms = occurrence.occurrence_ms or store.scheduling_ms
     namespace = store.namespaces.records.get(schedule.namespace) if spec.inherits_retry else None
     task = replace(

@@ -33,8 +33,8 @@ def stage_batch(store: Store, command: StageBatch) -> None:
     record = store.staging.attempts.records.get(parent.id) or StagingRecord(
         parent.id, parent.fence, lineage_below(parent)
     )
-    # Housekeeping is still discarding the tasks of an earlier attempt.
     if record.fence != parent.fence:
+        # Housekeeping is still discarding the tasks of an earlier attempt.
         raise Rejection("overloaded.staging", task=parent.id)
     # A peer repeats a batch whose outcome is unknown.
     tasks = [task for task in command.tasks.tasks if not _is_staged_by(store, task.id, parent.id)]
@@ -104,7 +104,7 @@ def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
     except Rejection as rejection:
         # A result from a minority partition has taken the key, or a dependency is a duplicate of a task that has left
         # the replicated state. The parent has already succeeded, so the child reports the rejection.
-        if task.id not in store.tasks.records and task.id not in store.history.tombstones.records:
+        if not store.knows_task(task.id):
             bare = replace(task, key="", digest=b"", options=None, supersedes=None)
             submit.apply_submission(store, SubmissionPlan(new={task.id: bare}, is_charged=True), record.lineage)
             endings.fail(store, store.tasks.records[task.id], error_of("submission", rejection.outcome), "")

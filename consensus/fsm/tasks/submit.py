@@ -378,26 +378,29 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     repeated = {call: old for call, old in (plan.repeated or {}).items() if call in plan.new}
     for ended in repeated.values():
         revive_task(store, ended, plan.choice)
-    failing: list[tuple[Task, Tombstone]] = []
-    waiting: list[Task] = []
-    first = store.now.seq + 1
+
+    first_seq = store.now.seq + 1
+    with_failed_dependency: list[tuple[Task, Tombstone]] = []
+    with_dependencies: list[Task] = []
     for submitted in plan.new.values():
         new = _with_declaration(store, submitted)
         old = repeated.get(new.id)
         task = _create_record(store, plan, new, old, lineage)
-        failed_dependency = _begin(store, task, new.held and not old, "retried" if old else "submitted")
+        failed_dependency = _begin(store, task, "retried" if old else "submitted", is_held=new.held and not old)
         if failed_dependency is not None:
-            failing.append((task, failed_dependency))
+            with_failed_dependency.append((task, failed_dependency))
         elif task.after and not old:
-            waiting.append(task)
+            with_dependencies.append(task)
+
+    # A debounced duplicate or a signal may be meant for one of the tasks that were just created.
     for replaced, new in plan.replacements.items():
         replace_submission(store, store.tasks.records[replaced], _with_declaration(store, new))
     for request, receiver in plan.signals:
         signals.send_start_signal(store, request, store.tasks.records[receiver])
-    if waiting:
-        propagate_urgency(store, waiting, first)
+    if with_dependencies:
+        propagate_urgency(store, with_dependencies, first_seq)
     # Fail tasks last, because ending one can delete a tombstone that another new task needs.
-    for task, failed_dependency in failing:
+    for task, failed_dependency in with_failed_dependency:
         _fail_immediately(store, task, failed_dependency)
 
 
@@ -557,8 +560,8 @@ def _deadline_of(store: Store, new: NewTask) -> int:
     return max(1, min(store.scheduling_ms + new.deadline_in_ms - new.waited_ms, MAX_MS))
 
 
-def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
-    """Add a new or retried task to the unfinished tasks.
+def _begin(store: Store, task: Task, kind: str, *, is_held: bool = False) -> Tombstone | None:
+    """Add a new or retried task to the unfinished tasks, and record the event `kind`.
 
     Normally return None. If the task cannot run because a dependency has already failed or been cancelled, return that
     dependency's record. The caller must then fail the task.
@@ -566,8 +569,8 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     failed_dependency = None
     for dependency in task.after:
         tombstone = store.history.tombstones.records.get(dependency)
-        # The dependency is unfinished, or housekeeping has yet to reach this task among its dependents.
         if tombstone is None or (tombstone.notify_state is NotifyState.PENDING and tombstone.notified_seq < task.seq):
+            # The dependency is unfinished, or housekeeping has yet to reach this task among its dependents.
             task.pending_dependencies += 1  # The task will be notified later.
         elif failed_dependency is None and fails_dependent(task, tombstone):
             failed_dependency = tombstone
@@ -577,7 +580,7 @@ def _begin(store: Store, task: Task, held: bool, kind: str) -> Tombstone | None:
     archive.drop_copy(store, task.id)  # The ID may have belonged to a task that has left the history.
     store.tasks.put(task)
     store.attach(task)
-    if held:
+    if is_held:
         submit_held(store, task)
     else:
         enqueue(store, task, kind)
@@ -598,7 +601,7 @@ def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     # Another task may have taken the key, or another run of the schedule may have begun, since the failure.
     if unique_key_of(task) in store.unique_keys.holders or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
-    if (failed_dependency := _begin(store, task, False, "retried")) is not None:
+    if (failed_dependency := _begin(store, task, "retried")) is not None:
         _fail_immediately(store, task, failed_dependency)
 
 
@@ -625,20 +628,17 @@ def find_ended(store: Store, command: RetryTask) -> Task:
         raise Rejection("not_found.purged", task=command.task)
     if task.id != command.task or not is_plausible(store, task):
         raise Rejection("malformed.history_record", field="record", task=command.task)
-    # A new task has taken the idempotency key since, and two tasks cannot have the same one.
     if task.key and (task.namespace, task.key) in store.tasks.keys:
+        # A new task has taken the idempotency key since, and two tasks cannot have the same one.
         raise Rejection("key_reused.retry", field="key", key=task.key)
     return task
 
 
 def is_plausible(store: Store, task: Task) -> bool:
-    """Return whether a task record in a command could have come from this cluster.
-
-    For example, its sequence number and fencing token must not be higher than the latest that the cluster has issued.
-    """
-    now = store.now
-    is_past = 0 < task.seq <= now.seq and task.attempt <= task.fence <= now.fence and task.event_count < MAX_EVENT_COUNT
-    return is_past and store.tasks.records.seqs.get(task.seq) is None
+    """Return whether the record of an ended task in a command could have come from this cluster."""
+    has_issued_numbers = 0 < task.seq <= store.now.seq and task.attempt <= task.fence <= store.now.fence
+    is_seq_in_use = store.tasks.records.seqs.get(task.seq) is not None
+    return has_issued_numbers and not is_seq_in_use and task.event_count < MAX_EVENT_COUNT
 
 
 def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> None:
@@ -670,7 +670,9 @@ def is_replaceable(task: Task | NewTask) -> bool:
     """Return whether a task is debounced and still waits for its first attempt."""
     if task.options is None or not task.options.debounce_ms:
         return False
-    return isinstance(task, NewTask) or not (task.started_attempts or task.state is HELD or task.is_in_failure_handler)
+    if isinstance(task, NewTask):
+        return True
+    return not (task.started_attempts or task.state is HELD or task.is_in_failure_handler)
 
 
 def postpone(store: Store, task: Task) -> None:

@@ -91,8 +91,8 @@ def send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
         child = _find_child(store, signal.task, sender)
         signals.send_signal(store, SendSignal(signal.task, signal.name, signal.value), child)
     except Rejection as rejection:
-        # To the sender, `journal_full` would mean its own journal. It should wait and try again instead.
         if rejection.outcome.reason == "journal_full" and signal.task != sender.id:
+            # To the sender, `journal_full` would mean its own journal. It should wait and try again instead.
             raise Rejection("delayed.signal", task=signal.task) from None
         raise
 
@@ -133,6 +133,7 @@ def check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTas
     calls = [new.id for new in forgotten if store.is_workflow(new.handler)]
     if not calls or record.has_choice:
         return
+    # Only a call that had a task can have run. One that was cancelled before its submission is safe to repeat.
     children = journals.list_submitted_children(journals.read_all(store, record))
     for call in calls:
         if call in children:

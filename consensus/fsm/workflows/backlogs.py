@@ -31,6 +31,7 @@ def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> 
     """Add a signal to the end of the backlog, or return it to the place that it had there."""
     if not record.backlog:
         record.backlog = store.next_ticket()
+    # A signal that has been in a backlog keeps its number, and so its place, unless this one already has that number.
     number = signal.backlog_number
     while not number or (record.backlog, number) in store.workflows.backlog_signals.records:
         number = store.next_ticket()

@@ -19,8 +19,8 @@ def close_journal(store: Store, task: Task, *, has_succeeded: bool) -> None:
     store.workflows.journals.touch(task.id)
     journals.uncache(store, record)
     runtime = runtime_of(task)
-    # The function has not raised, so it was ended from outside in the middle of its cleanup.
     if record.raised_type is None and record.cancellation is not None:
+        # The function has not raised, so it was ended from outside in the middle of its cleanup.
         runtime.note_obstacle("interrupted")
     if not has_succeeded:
         rewind.prepare_retry(store, record, runtime)

@@ -82,8 +82,8 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
         return store.throttle_index.list_blocking_holders(node)
     task = store.tasks.records.get(node)
     abandoned = store.workflows.abandoned.records.get(node)
-    # A handler that stops, or a child that is about to be cancelled, will change the graph by itself.
     if node in store.stopping.records or (abandoned is not None and abandoned.to_cancel):
+        # A handler that stops, or a child that is about to be cancelled, will change the graph by itself.
         return ()
     cancelled = [] if abandoned is None else abandoned.children
     if task is None:

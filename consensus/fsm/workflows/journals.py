@@ -115,10 +115,10 @@ def read_chunks(
 def used_fraction(
     store: Store, record: WorkflowRecord, *, with_signals: bool = False, added: Sequence[int] = ()
 ) -> float:
-    """Return the larger of the used fractions of the limits on entries and bytes.
+    """Return the larger of the used fractions of a journal's limits on entries and bytes.
 
-    Signals count only against further signals, so that a sender cannot take the room for calls and compensations.
-    Observations do not count, so that a deploy which adds a field to every result cannot fill a journal.
+    Signals count only against further signals (`with_signals`), so that a sender cannot take the room for calls and
+    compensations. Observations do not count, so that a deploy which adds a field to every result cannot fill a journal.
     `added` has the sizes of entries that are not yet appended.
     """
     entries = record.length - record.observations + len(added)
@@ -146,13 +146,14 @@ def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[Jour
 
 def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str]:
     """Return the handler of each call for which a child was created."""
-    # A call that was never submitted ends in the write that records it.
     ends = {(entry.event.call, entry.at_ms) for entry in entries if isinstance(entry.event, Ended)}
-    return {
-        event.call: event.name
-        for entry in entries
-        if isinstance(event := entry.event, Called) and event.kind == "task" and (event.call, entry.at_ms) not in ends
-    }
+    handlers = {}
+    for entry in entries:
+        event = entry.event
+        # A call that was never submitted ends in the write that records it, so both entries have the same time.
+        if isinstance(event, Called) and event.kind == "task" and (event.call, entry.at_ms) not in ends:
+            handlers[event.call] = event.name
+    return handlers
 
 
 def find_outermost_workflow(store: Store, task: Task) -> Task:

@@ -55,27 +55,34 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
         return
     # A journal with an obstacle cannot be continued. `plan_retry` has made sure that the operator agrees.
     starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
-    runtime.held_throttle = None
     runtime.retry_outlook = NO_OUTLOOK
+    # The retry waits for its throttle and its place in the queue like a new workflow.
+    runtime.held_throttle = None
     runtime.position = replace(runtime.position, start_rank=0)
+
     record = store.workflows.journals.records.get(task.id)
     if record is not None:
         with store.workflows.journals.edit(record):
             record.is_closed = False
-            record.timed_out = False
-            record.has_started = False
-            record.has_choice = choice is not None
+        record.timed_out = False
+        record.has_started = False
+        record.has_choice = choice is not None
         if runtime.summary.dropped_signals:
             signals.deliver_handover(store, unread_signals.withdraw_dropped(store, task, record))
     if starts_again:
         _start_again(store, task, record)
     elif record is not None:
-        # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
-        if record.version or record.signals or record.cancellation is not None:
-            journals.append(store, record, Retried())
-        record.raised_type = None
-        record.cancellation = None
-        record.cancellation_error = None
+        _continue_from_failure(store, record)
+
+
+def _continue_from_failure(store: Store, record: WorkflowRecord) -> None:
+    """Tell the runtime to rewind the journal, and forget the error or the cancellation that has ended the workflow."""
+    # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
+    if record.version or record.signals or record.cancellation is not None:
+        journals.append(store, record, Retried())
+    record.raised_type = None
+    record.cancellation = None
+    record.cancellation_error = None
 
 
 def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
@@ -83,8 +90,9 @@ def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
     runtime = runtime_of(task)
     runtime.has_journal = False
     runtime.variants = runtime.variants.with_version("")
+    # This gives the new run another seed, also if only its parent was retried by hand.
     runtime.was_retried = True
     record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
-    # The published values stay visible until the new run sets them again.
     if runtime.published:
+        # The published values stay visible until the new run sets them again.
         record.published_moments = dict.fromkeys(runtime.published, BEFORE_START)

@@ -113,14 +113,14 @@ def begin_attempt(store: Store, task: Task) -> None:
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
     """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions."""
-    # An attempt that is still replaying knows less than an earlier one has reported.
-    if status.seen >= record.seen:
+    if status.seen >= record.seen:  # An attempt that is still replaying knows less than an earlier one has reported.
         record.seen = min(status.seen, record.length)
         record.progress = status.progress or record.progress
-        # A rewound workflow that fails before it has read an answered update again must not withdraw that update.
+        # The counts never fall. After a retry, the workflow may fail before it has read an answered update again, and
+        # that update must not be withdrawn as unread.
         highest = Counter(record.signals_read) | Counter(status.signals_read)
-        # A journal cannot have more names than signals, so the slice only bounds what a faulty worker reports.
-        record.signals_read = dict(sorted(highest.items())[: record.signals])
+        max_names = record.signals  # Only a faulty worker reports more names than there are signals.
+        record.signals_read = dict(sorted(highest.items())[:max_names])
         record.awaited = _find_awaited(store, record, status)
         record.undeclared_signals = status.undeclared_signals or record.undeclared_signals
     if status.published and record.version:
@@ -129,7 +129,7 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         record.timed_out = False
         record.hold = ""
         end_stall(store, task)
-        # A step that is still running may be the one that has crashed the earlier attempts.
+        # The blame for crashes stays while a step that may have caused them is still running.
         if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
@@ -176,6 +176,7 @@ def _settle_reply(store: Store, record: WorkflowRecord, reply: Replied) -> Repli
     """Archive the reply to an update, and return its journal entry, which names the update instead of the result."""
     update = updates.find_at(store, record, reply.position)
     if update is None:
+        # The update is no longer pending, for example because it was answered before a retry.
         return replace(reply, result=None, update_key="")
     if reply.rejection is None:
         updates.settle(store, update.number, "replied", result=reply.result or b"null")

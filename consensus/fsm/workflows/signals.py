@@ -40,8 +40,7 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
     If a descendant of the workflow has sent it, `child` is the workflow's call that leads to the sender.
     """
     key = command.update_key
-    # This is an update, which its caller may repeat until it has the reply.
-    if key:
+    if key:  # This is an update, which its caller may repeat until it has the reply.
         if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
             return
         store.check_lookup(command.lookup_index)

@@ -103,8 +103,9 @@ def begin_again(store: Store, record: WorkflowRecord) -> WorkflowRecord:
         if signal.child in calls:
             continue  # The call that replaces this child sends the signal again.
         journals.append(store, fresh, replace(signal, backlog_number=0))
-        # The signal still counts as read, so that it does not go to a next run if the retry fails before reading it.
         if position in found.read:
+            # The signal still counts as read, so that it does not go to a next run if the retry fails before reading
+            # it.
             fresh.signals_read[signal.name] = fresh.signals_read.get(signal.name, 0) + 1
     return fresh
 
@@ -135,25 +136,24 @@ def _note_progress(record: WorkflowRecord, found: JournalSignals) -> None:
 
 
 def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
-    """Replace the journal of a workflow that restarts with one that has the first of its unread signals.
+    """Empty the journal of a workflow that restarts, and move its unread signals to the backlog.
 
-    A pending cancellation keeps its place among them. The signals that follow it stay out of the backlog, which the
-    function can read without waiting.
+    A pending cancellation stays in the journal. So do the signals that have arrived after it, because the function can
+    read the backlog without waiting, and would then get them before the cancellation.
     """
     found = read_signals(store, record)
     _note_progress(record, found)
-    # An update that was read but not answered can no longer get a reply.
-    for signal in found.read.values():
+    for signal in found.read.values():  # An update that was read but not answered can no longer get a reply.
         updates.settle(store, signal.update, "unanswered", "restarted")
-    cancelled_at, kept = _carry_cancellation(store, record)
+    cancellation_position, kept_entries = _carry_cancellation(store, record)
     for position, signal in found.unread.items():
-        if position < cancelled_at or signal.backlog_number:
+        # A signal from the backlog is older than the cancellation, wherever it is in the journal.
+        if position < cancellation_position or signal.backlog_number:
             backlogs.add(store, record, found.entries[position].at_ms, signal)
         else:
-            kept.append(found.entries[position])
-    journals.replace_entries(store, record, kept)
-    # The next attempt pins the current version again.
-    record.version = ""
+            kept_entries.append(found.entries[position])
+    journals.replace_entries(store, record, kept_entries)
+    record.version = ""  # The next attempt pins the current version again.
     backlogs.load_page(store, record)
 
 
@@ -304,7 +304,7 @@ def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withd
     if not withdrawal.positions:
         return
     if withdrawal.next_run:
-        # Each run of a long chain would otherwise keep a copy of every value that it has passed on.
+        # Keep only the first values, or each run of a long chain would store a copy of all that it has passed on.
         noticed = _list_noticed(found)
         surplus = withdrawal.positions[backlogs.FIRST_PAGE_SIGNALS :]
         _erase_values(store, record, {position for position in surplus if str(position) not in noticed})
