@@ -170,7 +170,7 @@ class ClaimableTasks:
     def is_held_back(self, task: Task | NewTask) -> bool:
         """Return whether a quota, a circuit breaker or a pause is holding back the tasks that are like `task`.
 
-        A peer must not claim such a task in advance. The obstacle may be gone by the time that the claim is applied, and
+        A peer must not claim such a task in advance. The obstacle may be gone when the claim is applied, and
         the task would then overtake those that have been waiting.
         """
         store = self._store
