@@ -66,6 +66,7 @@ def set_limits(store: Store, command: SetLimits) -> None:
 def apply_op(store: Store, op: Op, command: Command) -> Applied:
     """Apply the decoded command of an operation, and return its result or its rejection."""
     if store.peer_failures.losses.records:
+        # Another peer has failed recently, and this operation shows that its proposer has not failed with it.
         leases.record_peer_activity(store, op.peer, op.incarnation)
     try:
         if has_marker(op.command, REFERENCE_MARKER):
@@ -76,7 +77,10 @@ def apply_op(store: Store, op: Op, command: Command) -> Applied:
 
 
 def _apply_with_blobs(store: Store, command: Command) -> Done:
-    """Apply a command that may refer to blobs, unless one of them is not registered."""
+    """Apply a command that may refer to blobs, unless one of them is not registered.
+
+    On success, their uploads end, so that only references keep the blobs from then on.
+    """
     used = blobs.blobs_in(command)
     blobs.check_registered(store, used)
     result = _apply(store, command)
@@ -114,11 +118,12 @@ def _apply(store: Store, command: Command) -> Done:
     """Apply a command with its function from `APPLY`, or raise `Rejection`."""
     kind = type(command)
     if kind not in ROUTINE:
-        store.is_routine = False
+        store.is_routine = False  # The followers must apply this entry at once.
     if store.shard.records:
         check_owned(store, _namespaces_created_in(command))
     result = APPLY[kind](store, command)
     if kind in CHANGES_OWNERS:
+        # This shard may have gained namespaces, whose declared schedules it could not create before.
         schedules.declare_withheld(store)
     return result or DONE
 

@@ -61,6 +61,8 @@ class Housekeeper:
     def run(self, spent: int) -> None:
         """Run the housekeeping jobs that are due. `spent` is the number of steps that expiring sessions has used."""
         store = self._store
+        # No timer of a tracked job is due before `quiet_until`. The other jobs have work only if their queues have
+        # items.
         is_quiet = store.now.elapsed < store.timers.quiet_until
         if is_quiet and not any(self._untracked):
             return
@@ -74,7 +76,7 @@ class Housekeeper:
             store.timers.quiet_until = self._first_tracked()
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return when housekeeping is next due. See `StateMachine.next_due`."""
+        """Return when housekeeping next needs a log entry, as (cluster monotonic time, scheduling time) or None."""
         # The earliest time on each clock, by `Job.by_wall`.
         times: dict[bool, int] = {}
         for job, queue in compress(self._jobs, self._queues):
@@ -104,7 +106,7 @@ def _timer(_store: Store, timer: tuple[int, ...] | int) -> int:
 
 
 def _by_age(store: Store, timer: tuple[int, ...] | int) -> int:
-    """Convert the time of a timer that counts the cluster's age."""
+    """Return the monotonic time of a timer that is set to an age of the cluster, which also includes downtime."""
     return max(0, _timer(store, timer) - store.now.adjustments.downtime_ms)
 
 

@@ -51,13 +51,15 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
         return repeat_result(known, command)
     store.check_lookup(wrapper.lookup_index)
     digest = hash_request(command)
-    # The index is set after hashing, because it differs between the retries of one request.
+    # An update checks the history for its own key too, so it needs the lookup index. That is set after hashing, because
+    # it differs between the retries of one request.
     if isinstance(command, SendSignal) and command.update_key:
         command = replace(command, lookup_index=wrapper.lookup_index)
     result = apply_command(store, command)
     namespace = _find_namespace(store, command)
     _put_key(store, name, namespace, KeyRecord(digest, result.value))
-    # A repeated request must reach the same task, even if its address has since passed to another.
+    # If the request has named its task by a unique key, record that task. A repetition must reach the same one, even if
+    # the key has since passed to another.
     if wrapper.recipient is not None:
         key, task = wrapper.recipient
         _put_key(store, name_recipient(key), namespace, KeyRecord(b"", [task]))

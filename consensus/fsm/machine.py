@@ -155,7 +155,7 @@ class StateMachine:
         steps = 0
         if isinstance(batch, DecodedEntry):
             self._advance_time(batch)
-            if not self.index:  # Only the first entry of a new cluster sets the level without `RaiseLevel`.
+            if not self.index:  # This is a new cluster's first entry, which alone sets the level without `RaiseLevel`.
                 now.level = max(now.level, batch.initial_level)
             if batch.expiry is not None:
                 steps = leases.expire(store, batch.expiry)
@@ -175,7 +175,7 @@ class StateMachine:
         self.claimable.update()
         store.end_entry()
         if not store.is_routine:
-            self.defaults_index = index
+            self.defaults_index = index  # Any command other than the frequent ones may have changed the defaults.
         self._publish()
         return store.output
 
@@ -186,7 +186,7 @@ class StateMachine:
             self._adjust_clocks(batch.adjustments, batch.stamp)
         now.elapsed = max(now.elapsed, batch.elapsed)
         now.stamp = max(now.stamp, batch.stamp)
-        if batch.first_of_term:  # A new leader has not seen the clients' keepalives.
+        if batch.first_of_term:  # A new leader has not seen the clients' keepalives, so their TTLs restart.
             now.clients_renewed = now.elapsed
 
     def _apply_ops(self, ops: Iterable[Op], commands: Iterable[Command]) -> None:
@@ -237,8 +237,10 @@ class StateMachine:
         self._store.timers.expect(0)  # The expiry of the history depends on the adjustments.
         now.adjustments = msgspec.structs.replace(new, downtime_ms=max(old.downtime_ms, new.downtime_ms))
         if old.setback_ms and not new.setback_ms and stamp < now.stamp:
-            now.stamp = stamp  # The timestamps catch up with a setback that has lasted. The scheduling time continues.
-        elif new.setback_ms != old.setback_ms:
+            # The scheduling time is the timestamp minus the setback. The clocks have stayed behind for so long that the
+            # leader moves the timestamps back instead, so the scheduling time does not change.
+            now.stamp = stamp
+        elif new.setback_ms != old.setback_ms:  # The scheduling time has jumped.
             reset_next_occurrences(self._store)
 
     def next_due(self) -> tuple[int | None, int | None]:
@@ -273,7 +275,7 @@ class StateMachine:
         store = self._store
         unfinished = len(self.tasks) + len(store.staging.tasks.records)
         records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.workflows.updates.records))
-        payload = max(store.live_bytes, store.history.recent_bytes)  # The two overlap.
+        payload = max(store.live_bytes, store.history.recent_bytes)  # Both count the tombstones.
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 
     @property
@@ -309,6 +311,7 @@ class StateMachine:
         by_seq = store.by_seq
 
         def eligible_keys(keys: SortedInts) -> Iterable[int] | None:
+            # These tasks share their queue, handler and requirements, so the first one stands for all.
             is_blocked = class_blocking_reason(store, by_seq[seq_in(keys.head[0])], session)
             return None if is_blocked else self.router.runnable_keys(session, keys)
 
@@ -360,7 +363,10 @@ class StateMachine:
         return self._store.tasks.keys.get((namespace, key))
 
     def by_unique_key(self, key: UniqueKey) -> TaskId | None:
-        """Return the workflow that a signal with start would reach, or else the latest unfinished task."""
+        """Return the workflow that a signal with start would reach, or else the latest unfinished task.
+
+        Only tasks that have the key are considered. Return None if there is none.
+        """
         seqs = self._store.unique_keys.holders.get(key)
         if not seqs:
             return None

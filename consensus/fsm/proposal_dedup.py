@@ -1,7 +1,7 @@
 """Deduplication of proposals, so that an operation that a peer proposes again is applied only once.
 
 Each peer numbers its operations. With each one it sends its `floor`, the lowest operation number for which it still
-awaits a result.
+awaits a result. A peer's `incarnation` rises with each restart, after which its numbers begin again.
 
 Invariant: the result of every operation numbered `floor` or higher is retained, so that a duplicate gets the original
 result. All results of one peer in one log entry share a record, which makes the state hash cheaper to update.
@@ -42,7 +42,7 @@ class ProposalDedup:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._caches = {peer: ProposerCache(proposer) for peer, proposer in store.proposers.records.items()}
-        self._pending: dict[str, list[tuple[int, Applied]]] = {}
+        self._entry_results: dict[str, list[tuple[int, Applied]]] = {}
         """The (operation number, result) pairs of the current log entry, by peer ID."""
         # Rebuild the caches of a restored snapshot in log order. A key is (peer, incarnation, log index).
         for key in sorted(store.proposal_results.records, key=lambda key: key[2]):
@@ -79,10 +79,10 @@ class ProposalDedup:
             return known
         if op.number < cache.record.floor:
             return ACKNOWLEDGED
-        if op.number >= cache.record.floor + WINDOW:
+        if op.number >= cache.record.floor + WINDOW:  # This limits the number of results that are retained.
             return reject("window", number=op.number, limit=WINDOW)
         outcome = cache.by_number[op.number] = apply_op(self._store, op, command)
-        self._pending.setdefault(op.peer, []).append((op.number, outcome))
+        self._entry_results.setdefault(op.peer, []).append((op.number, outcome))
         return outcome
 
     def _raise_floor(self, cache: ProposerCache, floor: int) -> None:
@@ -96,16 +96,16 @@ class ProposalDedup:
 
     def flush(self) -> None:
         """Store the results produced by the current log entry."""
-        for peer, results in self._pending.items():
+        for peer, results in self._entry_results.items():
             cache = self._caches[peer]
             key = (peer, cache.record.incarnation, self._store.now.index)
             self._store.proposal_results.put(ProposalResults(*key, results))
             cache.batches.append((max(results)[0], key))
-        self._pending.clear()
+        self._entry_results.clear()
 
     def _register(self, op: Op) -> ProposerCache:
-        """Start an empty result cache for a peer that is new or has restarted."""
-        self._pending.pop(op.peer, None)
+        """Start an empty result cache for a new or restarted peer, and delete the results of its earlier process."""
+        self._entry_results.pop(op.peer, None)
         if (old := self._caches.get(op.peer)) is not None:
             for _, key in old.batches:
                 self._store.proposal_results.drop(key)

@@ -39,6 +39,7 @@ def token_floor(wall_ms: int) -> int:
 def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
     """Raise all tokens and versions above those that the old cluster can have issued."""
     now = store.now
+    # The last entry's timestamp protects against a recovery on a host whose clock is behind.
     floor = token_floor(max(entry.wall_ms, wall_ms_of(now.stamp)))
     now.fence = _jump(now.fence, floor)
     now.version = _jump(now.version, floor)

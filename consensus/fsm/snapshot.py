@@ -74,7 +74,7 @@ class IncrementalSnapshot:
             slices.setdefault(table.name, []).append(msgspec.Raw(image))
             limit_bytes -= len(image)
         header = self._header
-        self._header = None
+        self._header = None  # Only the first chunk has the header.
         return encode(StateChunk(header, list(slices.items()))) if slices or header else None
 
     def close(self) -> None:
@@ -112,7 +112,7 @@ class StoreLoader:
         self.store.ready.begin_loading()
         self.store.throttle_index.begin_loading()
         self._header: StateHeader | None = None
-        # A new store has default records here, which those of the snapshot replace.
+        # These tables have one record each, under the key "". The snapshot's records replace the default ones.
         for table in (self.store.counters, self.store.limits):
             table.drop("")
 
@@ -139,6 +139,7 @@ class StoreLoader:
         counts = {name: len(table.records) for name, table in store.tables.items() if table.records}
         if counts != header.counts:
             raise CorruptStateError(f"expected {header.counts} records in the tables, got {counts}")
+        # These tables have one record each, under the key "".
         if "" not in store.counters.records or "" not in store.limits.records:
             raise CorruptStateError("the snapshot lacks the counters or limits record")
         store.now = store.counters.records[""]

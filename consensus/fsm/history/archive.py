@@ -62,7 +62,10 @@ def put(
     is_failure: bool = False,
     blobs: Iterable[BlobId] = (),
 ) -> None:
-    """Add a named record to the history. It hides any older record with that name, and keeps `blobs` while it lasts."""
+    """Add a named record to the history. It hides any older record with that name, and keeps `blobs` while it lasts.
+
+    The record is purged together with `task`. With `is_failure`, it is retained for as long as failed tasks are.
+    """
     footprint = retention.footprint_of(_add_row(store, namespace, is_failure, task, name, data))
     retention.count_rows(store, footprint)
     retention.retain_blobs(store, task, (footprint,), blobs)
@@ -85,6 +88,7 @@ def expire_recent(store: Store, timer: tuple[int, int]) -> None:
         recent_records.put(msgspec.structs.replace(recent, until_elapsed=removal_time(store)))
         return
     recent_records.drop(end_seq)
+    # Reject from now on the commands whose proposer searched its history before this record existed.
     store.now.lookup_floor = max(store.now.lookup_floor, recent.index)
 
 
@@ -130,6 +134,7 @@ def _add_parts(store: Store, task: Task, data: bytes) -> Footprint:
 
 
 def _find_blobs_in(archive: TaskArchive) -> list[BlobId]:
+    """Return the blobs to which the journal, the dependencies' results and the checkpoints of an archive refer."""
     values = [chunk.data for chunk in archive.chunks]
     values += [dependency.result or b"" for dependency in archive.dependencies]
     if archive.checkpoints is not None:
@@ -146,7 +151,7 @@ def _find_started_copy(store: Store, task: TaskId, footprint: Footprint | None) 
 def find_copy(store: Store, task: Task) -> ArchiveCopy | None:
     """Return the copy of an ended task's archive, if it is complete."""
     copy = _find_started_copy(store, task.id, task.archive)
-    return None if copy is None or copy.received_parts else copy
+    return None if copy is None or copy.received_parts else copy  # Only a partial copy counts its parts.
 
 
 def needs_restore(store: Store, task: Task) -> bool:
@@ -174,7 +179,7 @@ def restore(store: Store, command: RestoreArchive) -> None:
         return  # The task was retried or purged, or has expired, since the proposer read the archive.
     started = _find_started_copy(store, task, footprint)
     received = 0 if started is None else started.received_parts
-    is_complete = started is not None and not received
+    is_complete = started is not None and not received  # Only a partial copy counts its parts.
     if is_complete or command.number != received:
         return
     store.check_live_bytes(len(command.data))
@@ -185,7 +190,7 @@ def restore(store: Store, command: RestoreArchive) -> None:
     if is_last_part:
         earlier_parts = [store.history.restored_parts.records[task, number].data for number in range(received)]
         archive = _decode_valid(task, [*earlier_parts, command.data])
-        drop_copy(store, task)
+        drop_copy(store, task)  # The complete copy replaces the parts.
         _install(store, copy, archive)
         return
     if started is None:
@@ -256,7 +261,7 @@ def revive(store: Store, task: Task) -> None:
 
 
 def drop_copy(store: Store, task: TaskId) -> None:
-    """Delete the copy of an ended task's archive from the replicated state, if there is one."""
+    """Delete the copy of an ended task's archive, if there is one, with its parts, journal and checkpoints."""
     if task not in store.history.archive_copies.records:
         return
     for number in range(store.history.archive_copies.drop(task).received_parts):

@@ -15,7 +15,10 @@ from quorate.scheduling.model.task import TaskId
 
 
 def purge(store: Store, command: PurgeTasks) -> Done:
-    """Delete ended tasks. For each one that was tried, the result has the reason why it stays, or ""."""
+    """Delete ended tasks. For each one that was tried, the result has the reason why it stays, or "".
+
+    With `stops_at_obstacle`, the tasks after the first one that exists but cannot be purged are not tried.
+    """
     store.check_lookup(command.lookup_index)
     reasons = []
     purged = set()
@@ -32,6 +35,8 @@ def purge(store: Store, command: PurgeTasks) -> Done:
 
 def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
     """Remove the results and errors of purged tasks from the settled conflicts about them."""
+    # A conflict compares the task's outcome in a minority partition (`island`) with that in the cluster. Only a settled
+    # one has an expiry time (`until`).
     for conflict in [
         each for each in store.reconciliation.conflicts.records.values() if each.task in purged and each.until
     ]:
@@ -51,7 +56,7 @@ def is_needed(store: Store, task: TaskId) -> bool:
 def _purge_one(store: Store, target: PurgedTask) -> str:
     """Delete a task and its archive. Return why that is not possible, or "" if the task is now purged."""
     task = target.id
-    row = target.rows[0]
+    row = target.rows[0]  # This is the task's own row. Its archive follows, if it has one.
     if task in store.tasks.records:
         return "not_ended"
     tombstone = store.history.tombstones.records.get(task)
@@ -63,7 +68,7 @@ def _purge_one(store: Store, target: PurgedTask) -> str:
             return "changed"
         drop(store, tombstone)
     elif is_purged(store, row.last_seq):
-        return ""
+        return ""  # An earlier command has deleted the row, so a repeated purge succeeds too.
     elif not is_retained(store, row):
         return "not_found"
     archive.drop_copy(store, task)

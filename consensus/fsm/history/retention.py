@@ -2,6 +2,7 @@
 
 The history has two pools with separate limits. One holds the failed tasks and whatever their retries need, and the
 other holds the rest. Each namespace has a share in each pool. A full pool expires the oldest rows of its largest share.
+A share counts its rows in *blocks*, which expire as a whole. A *footprint* is the position, pool and size of some rows.
 
 Invariants:
 - Expiry is computed from the replicated state, so all peers expire the same rows at the same index.
@@ -62,7 +63,10 @@ def payload_bytes(row: HistoryRow) -> int:
 
 
 def estimate_task_bytes(task: Task, payload: int) -> int:
-    """Estimate the disk space of a task's row, including its index entries and the unused part of its pages."""
+    """Estimate the disk space of a task's row, including its index entries and the unused part of its pages.
+
+    `payload` is the task's `payload_bytes`.
+    """
     names = len(task.namespace) + len(task.queue) + len(task.handler) + len(task.key)
     lineage = 0 if task.lineage is None else LINEAGE_BYTES
     texts = len(task.principal) + len(task.trace) + len(task.types_digest)
@@ -89,6 +93,7 @@ def footprint_of(row: HistoryRow) -> Footprint:
     if isinstance(row, Task):
         dropped = row.runtime.summary.dropped_signals if row.runtime is not None and row.state is FAILED else 0
         return Footprint(seq, seq, row.namespace, row.is_failure, row.history_bytes, tasks=1, dropped_signals=dropped)
+    # The namespace and the name are also stored in the indexes.
     size = _round_to_pages(RECORD_BYTES + 3 * (len(row.namespace) + len(row.name)) + len(row.data))
     return Footprint(seq, seq, row.namespace, row.is_failure, size, named_records=1 if row.name else 0)
 
@@ -123,7 +128,7 @@ def retention_ms(store: Store, is_failure: bool) -> int:
 
 
 def current_age(store: Store) -> int:
-    """Return the `ended_age` of a row that is created now."""
+    """Return the `ended_age` of a new row: the cluster's age, without downtime that a clock correction disproved."""
     return max(0, store.age - store.now.adjustments.revoked_ms)
 
 
@@ -138,6 +143,7 @@ def find_floor(store: Store, age: int) -> RetentionFloor:
 def record_floor(store: Store) -> None:
     """Make the expiry of rows final before the limits change, because some peers may have deleted them already."""
     clocks = store.now.adjustments
+    # Peers delete nothing on account of downtime that a clock correction has disproved or may yet disprove.
     floor = find_floor(store, store.age - clocks.revoked_ms - clocks.unconfirmed_ms)
     store.now.history_kept_from = floor.history_age + 1
     store.now.failures_kept_from = floor.failure_age + 1
@@ -146,7 +152,9 @@ def record_floor(store: Store) -> None:
 def deletion_time(store: Store, ended_age: int, is_failure: bool) -> int:
     """Return the cluster monotonic time at which a row that has ended at `ended_age` may be deleted.
 
-    That is the end of its retention period, not counting any downtime that a clock correction could still revoke.
+    Retention is measured in the cluster's age, which is its monotonic time plus its downtime (time without a leader).
+    Subtracting the downtime therefore converts an age to a monotonic time. Downtime is measured with wall clocks, so
+    the part that a clock correction has disproved (revoked) or may yet disprove (unconfirmed) does not count.
     """
     kept_from = store.now.failures_kept_from if is_failure else store.now.history_kept_from
     if ended_age < kept_from:
@@ -166,7 +174,8 @@ def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
 def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int | None:
     """Return when an idle cluster needs a log entry to expire a block, or None if that can wait for new rows.
 
-    Health reports the dropped signals that the blocks of failures count, and a pool that is almost full.
+    Expiry cannot wait if the health report depends on it. The report counts the unread signals of retained failures,
+    and warns of a pool that is almost full, so it would otherwise keep warning about rows that have expired.
     """
     ordinary = store.history.index.ordinary
     bounds = store.bounds
@@ -190,17 +199,20 @@ def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
 
 
 def count_rows(store: Store, footprint: Footprint, *, starts_block: bool = True) -> None:
-    """Count rows that have just been created. `starts_block` is False to expire them with the previous rows."""
+    """Add rows that have just been created to the newest block of their share, or to a new block.
+
+    With `starts_block=False`, the rows join the newest block even if it is full, to expire with the previous rows.
+    """
     share = store.history.shares.records.get((footprint.is_failure, footprint.namespace))
     age = current_age(store)
-    if share is None or not share.blocks or (starts_block and _is_closed(store, share, age)):
+    if share is None or not share.blocks or (starts_block and _needs_new_block(store, share, age)):
         share = _open_block(store, footprint, age)
     store.history.shares.touch(share.id)
     share.blocks[-1].last_seq = footprint.last_seq
     _add_usage(store, share, share.blocks[-1], footprint, 1)
 
 
-def _is_closed(store: Store, share: HistoryShare, age: int) -> bool:
+def _needs_new_block(store: Store, share: HistoryShare, age: int) -> bool:
     """Return whether the newest block of a share is too old or too large to take further rows."""
     block = share.blocks[-1]
     bounds = store.bounds
@@ -221,6 +233,7 @@ def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
     until_age = age + max(MIN_BLOCK_MS, retention_ms(store, is_failure) // BLOCKS)
     with store.history.shares.edit(share):
         share.blocks.append(HistoryBlock(footprint.first_seq, footprint.last_seq, until_age))
+    # Make sure that housekeeping runs when the share's oldest block expires.
     store.timers.expect(deletion_time(store, share.oldest_age, is_failure))
     return share
 
@@ -260,6 +273,7 @@ def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> Non
     """Expire the oldest block of a share to make room, and release the blobs of its rows."""
     with store.history.shares.edit(share):
         block = _pop_block(share)
+        # The floor tells every peer to delete the share's rows up to this one.
         share.floor = block.last_seq
         share.floor_age = block.until_age
     with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace  # The sorted `end_seq` of the rows.
@@ -325,6 +339,7 @@ def is_retained(store: Store, footprint: Footprint) -> bool:
 def delete_rows(store: Store, footprint: Footprint) -> None:
     """Delete rows from the history of every peer, and free their capacity and their blobs."""
     block = find_block(store, footprint)
+    # Rows that have expired or were deleted before must not be subtracted from the totals again.
     if block is None or is_purged(store, footprint.first_seq):
         return
     share = store.history.shares.records[footprint.is_failure, footprint.namespace]
@@ -346,6 +361,7 @@ def _mark_purged(store: Store, share: HistoryShare, end_seq: int) -> None:
         block = PurgedBlock(number, bytes(PURGED_BLOCK_SIZE // 8))
     bits = bytearray(block.bits)
     bits[bit // 8] |= 1 << (bit % 8)
+    # Note the last marked row of each share, from which `_trim_bitmap` can tell when the block is no longer needed.
     last_seqs = {(is_failure, namespace): seq for is_failure, namespace, seq in block.last_seqs}
     last_seqs[share.id] = max(end_seq, last_seqs.get(share.id, 0))
     by_share = tuple([(*share_id, seq) for share_id, seq in last_seqs.items()])

@@ -5,7 +5,7 @@ Invariant: a row never changes. A task whose record changes after its end gets a
 
 from quorate.consensus.fsm.history import archive, retention
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone
-from quorate.consensus.fsm.store.store import COMPLETE, Store
+from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.model.task import Task, all_arguments, total_args_bytes
@@ -14,20 +14,26 @@ from quorate.scheduling.model.task import Task, all_arguments, total_args_bytes
 def replace_row(store: Store, task: Task) -> None:
     """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
     tombstone = store.history.tombstones.records.get(task.id)
-    old = store.history.blob_rows.records.get(task.end_seq)
+    old_blob_row = store.history.blob_rows.records.get(task.end_seq)
     retention.delete_rows(store, retention.footprint_of(task))
     # The new row keeps all blobs of the old one, including those of the task's archive.
-    blobs = [] if old is None else old.blobs
+    blobs = [] if old_blob_row is None else old_blob_row.blobs
     if tombstone is None:
-        add_row(store, task, blobs, COMPLETE)
+        # The tombstone has expired, which it does only after all dependents were notified, so none is left to notify.
+        add_row(store, task, blobs, NotifyState.COMPLETE)
     else:
+        # The new tombstone continues to notify the dependents where the old one has stopped.
         add_row(store, task, blobs, tombstone.notify_state, tombstone.notified_seq)
 
 
 def add_row(
     store: Store, task: Task, archived_blobs: list[BlobId], notify_state: NotifyState, notified_seq: int = 0
 ) -> None:
-    """Give an ended task a new row in the history, and the tombstone that stays in the replicated state for a while."""
+    """Give an ended task a new row in the history, and the tombstone that stays in the replicated state for a while.
+
+    `archived_blobs` are the blobs of the task's archive, which the row keeps too. `notify_state` says whether
+    dependents must still be told of the end, and `notified_seq` is the last one that was told.
+    """
     # The first row of a task directly follows its archive, and the two must expire together.
     follows_archive = task.archive is not None and not task.end_seq
     store.now.end_seq += 1

@@ -30,12 +30,14 @@ def _lifetime_reduction_ms(store: Store) -> int:
 def expire(store: Store, _item: object) -> bool:
     """Let the oldest tombstone expire, and return whether it was deleted.
 
-    A tombstone that another task still needs is deleted later. That does not count as a housekeeping step, because a
-    peer that has restored a snapshot repeats it.
+    A tombstone that another task still needs only leaves the expiry queue, and is deleted later. Returning False keeps
+    that from counting as a housekeeping step. A peer that restores a snapshot queues the tombstone again, and would
+    otherwise use up its budget of steps sooner than the other peers.
     """
     tombstone = store.history.pop_oldest_tombstone()
     if tombstone.until_elapsed > store.now.elapsed:
-        # Record the early expiry, because a peer that restores a snapshot rebuilds the queue from the records.
+        # The tombstones exceed their size limit, so this one expires early. Record that, because a peer that restores a
+        # snapshot rebuilds the queue from the records.
         store.history.tombstones.touch(tombstone.id)
         tombstone.until_elapsed = store.now.elapsed
     if is_dropped := is_unused(store, tombstone):

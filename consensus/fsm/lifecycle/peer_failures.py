@@ -36,14 +36,16 @@ def assess(store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequ
     """Create the report on a peer failure. `lost` lists the tasks that the peer was running.
 
     The caller must already have removed the peer's session, and requeued, held or failed those tasks.
+    `correlated` says whether the peer probably failed together with another one.
     """
     if len(store.peer_failures.reports.records) >= MAX_RECORDS:
         store.peer_failures.reports.drop(min(store.peer_failures.reports.records))
     store.now.failures += 1
     requeued = [task for task in lost if task.state in (State.READY, State.SCHEDULED)]
-    unserved = _unserved(store, requeued)
+    unserved = _list_unserved_handlers(store, requeued)
     plan: FailoverPlan = "none"
     if requeued:
+        # The tasks either await a peer that has their handler, or can all run on the remaining peers.
         plan = "await" if unserved else "elsewhere"
     failure = PeerFailure(
         number=store.now.failures,
@@ -69,13 +71,13 @@ def assess(store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequ
 def record_recovery(store: Store, task: Task) -> None:
     """Update a peer failure report when one of the tasks that the failure interrupted restarts or ends."""
     failure = store.peer_failures.mark_recovered(task.id)
-    if failure is not None and not failure.open:
+    if failure is not None and not failure.open:  # This was the last of the interrupted tasks.
         failure.recovered_elapsed = store.now.elapsed
         _emit(store, "recovered", failure)
 
 
 def record_return(store: Store, peer: str) -> None:
-    """Record that a failed peer has opened a new session."""
+    """Record in the report on a peer's latest failure, if any, when the peer first opened a session again."""
     last = max(
         (failure.number for failure in store.peer_failures.reports.records.values() if failure.peer == peer), default=0
     )
@@ -85,7 +87,7 @@ def record_return(store: Store, peer: str) -> None:
         _emit(store, "returned", store.peer_failures.reports.records[last])
 
 
-def _unserved(store: Store, tasks: Sequence[Task]) -> list[str]:
+def _list_unserved_handlers(store: Store, tasks: Sequence[Task]) -> list[str]:
     """Return the handlers of `tasks` that no live peer provides."""
     served = {handler for session in store.sessions.records.values() for handler in session.info.handlers}
     return sorted({task.current_handler for task in tasks} - served)
@@ -95,6 +97,7 @@ def _estimate_recovery_ms(store: Store, tasks: Sequence[Task]) -> int:
     """Estimate the time until all `tasks` have started, assuming that no other tasks are waiting."""
     slots = sum(session.slots for session in store.sessions.records.values())
     free_slots = sum(max(0, session.slots - session.running) for session in store.sessions.records.values())
+    # Without any slots, there is no basis for an estimate.
     if len(tasks) <= free_slots or not slots:
         return REASSIGN_MS
     mean_ms = sum(expected_ms(store, task.current_handler) for task in tasks) // len(tasks)
@@ -113,7 +116,10 @@ MAX_PLANS = 4
 
 
 def add_plan(store: Store, task: Task, planned: PlannedRecovery, action: str = "") -> None:
-    """Record the recovery decision for the task's latest failure. `action` is one that no strategy can choose."""
+    """Record the recovery decision for the task's latest failure, and that the previous decision has not worked.
+
+    `action` replaces the planned action with one that no strategy can choose, such as "cancel".
+    """
     store.tasks.touch(task.id)
     close_plan(task, "failed_again")
     runtime = runtime_of(task)

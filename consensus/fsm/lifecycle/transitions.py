@@ -89,7 +89,7 @@ def record_event(store: Store, task: Task, kind: str, detail: Detail = "") -> No
 def enqueue(store: Store, task: Task, kind: str) -> None:
     """Move a task to `blocked`, `scheduled` or `ready`, according to its dependencies and start time.
 
-    The caller must have removed the task from the indexes of its previous state.
+    `kind` names the timeline event. The caller must have removed the task from the indexes of its previous state.
     """
     if task.pending_dependencies:
         task.state = BLOCKED
@@ -104,7 +104,10 @@ def enqueue(store: Store, task: Task, kind: str) -> None:
 
 
 def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
-    """Return `due_ms` and `due_by_age` for a task whose delay or start time has not passed."""
+    """Return a task's due time and whether that is an age, or None if its delay or start time has passed.
+
+    A delay is measured in the cluster's age (True), and a fixed start time in Unix time (False).
+    """
     if task.runtime is not None and (until := task.runtime.delay.until_age):
         return (until, True) if until > store.age else None
     return (task.not_before_ms, False) if task.not_before_ms > store.scheduling_ms else None
@@ -137,7 +140,10 @@ def unblock(store: Store, task: Task) -> None:
 
 
 def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
-    """Move a scheduled task that is due, or a workflow that can continue, to the ready queue."""
+    """Move a scheduled task that is due, or a workflow that can continue, to the ready queue.
+
+    `by_timer` says that a delay has ended, which a workflow records for its position in the queue.
+    """
     store.tasks.touch(task.id)
     store.leave(task)
     _mark_ready(store, task)
@@ -154,7 +160,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     now = store.now
     store.tasks.touch(task.id)
     if store.ready.active > 1:
-        store.ready.charge(task)
+        store.ready.charge(task)  # Several queues compete, so the start counts against this one's fair share.
     if task.options is not None:
         store.throttle_index.start(task, now.elapsed)
         store.timers.stop_expiry(task)
@@ -243,9 +249,9 @@ def stop(store: Store, task: Task) -> None:
         if store.breaker_index.tripped:
             end_probe(store, task)
         if (store.leases.requests or store.leases.keys) and task.id not in store.stopping.records:
-            store.leases.orphan(attempt_lease(task))
+            store.leases.orphan(attempt_lease(task))  # Housekeeping releases the attempt's locks and leased keys.
     elif task.state is SCHEDULED:
-        task.reason = ""
+        task.reason = ""  # A reason such as `retrying` describes only the wait that ends now.
     task.due_ms = 0
     task.due_by_age = False
 
@@ -313,7 +319,7 @@ def _without_oldest(timeline: bytes) -> bytes:
     try:
         events = _timeline_decoder.decode(b"\xdc" + MAX_TIMELINE_EVENTS.to_bytes(2, "big") + timeline)
     except msgspec.MsgspecError:
-        return b""
+        return b""  # A record from a command can have a damaged timeline, and applying an entry must not raise.
     return timeline[len(bytes(events[0])) :]
 
 

@@ -38,7 +38,10 @@ from quorate.scheduling.model.task import Task, TaskError
 
 
 def finish(store: Store, command: Finish) -> Done | None:
-    """Commit the outcome of an attempt and its staged effects, if its fencing token is still current."""
+    """Commit the outcome of an attempt and its staged effects, if its fencing token is still current.
+
+    If an effect is rejected, the attempt fails instead, and the result names the reason. Otherwise return None.
+    """
     task = check_fence(store, command)
     outcomes = [op for op in command.ops if isinstance(op, OutcomeOp)]
     if len(outcomes) != 1:
@@ -62,6 +65,7 @@ def finish(store: Store, command: Finish) -> Done | None:
     if isinstance(outcome, SetResult):
         if outcome.final_write is not None:
             runs.record_final_write(store, task, outcome.final_write)
+        # Housekeeping now creates the tasks that the attempt has staged in earlier batches.
         store.staging.decide(task.id, "committed")
         failures.succeed(store, task, outcome.result)
     elif isinstance(outcome, SetError):
@@ -77,6 +81,7 @@ def finish(store: Store, command: Finish) -> Done | None:
 
 def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome) -> None:
     """Apply an outcome that only a workflow can have: a suspension, a restart or the end of its cleanup."""
+    # A failure handler has no journal, so it cannot be a workflow.
     if task.is_in_failure_handler:
         error = TaskError.detected("BadArguments", coded("task.workflow_as_failure_handler"))
         failures.fail_by_policy(store, task, error)
@@ -105,7 +110,8 @@ def cancel(store: Store, command: Cancel) -> None:
     task = transitions.live_task(store, command.task)
     if command.if_unstarted and task.started_attempts:
         raise Rejection("already_started", task=task.id, state=task.state)
-    # A cancellation is not the workflow's fault, so its inherited signals may start a next run.
+    # A workflow may have been started for signals that an earlier run left unread. A cancellation is not its fault, so
+    # those signals may start yet another run, unless the cancellation is forced.
     decide_inherited(store, task, "discard" if command.force else "pass_on")
     if command.force:
         endings.cancel(store, task, command.reason)
@@ -123,11 +129,11 @@ def make_ready(store: Store, command: MakeReady) -> None:
     if not is_held(task):
         raise Rejection("not_held.task", task=task.id, state=task.state)
     for child in runs.list_stalled_children(store, task):
-        _release(store, child, MakeReady(child.id))
-    _release(store, task, command)
+        _end_hold(store, child, MakeReady(child.id))
+    _end_hold(store, task, command)
 
 
-def _release(store: Store, task: Task, command: MakeReady) -> None:
+def _end_hold(store: Store, task: Task, command: MakeReady) -> None:
     """End the hold of one task, and queue it with the start time that the command gives, if any."""
     store.tasks.touch(task.id)
     store.leave(task)
@@ -139,10 +145,10 @@ def _release(store: Store, task: Task, command: MakeReady) -> None:
     if command.not_before_ms is not None:
         task.not_before_ms = command.not_before_ms
         if task.runtime is not None:
-            task.runtime.delay = replace(task.runtime.delay, until_age=0)
+            task.runtime.delay = replace(task.runtime.delay, until_age=0)  # The new time replaces any delay.
     runs.release(store, task, Released(command.skip, command.accept))
     transitions.enqueue(store, task, "made_ready")
-    store.throttle_index.suspect(task.id)
+    store.throttle_index.suspect(task.id)  # Its new wait may complete a deadlock.
 
 
 def set_priority(store: Store, command: SetPriority) -> None:
@@ -153,6 +159,7 @@ def set_priority(store: Store, command: SetPriority) -> None:
         task.priority = command.priority
         if task.runtime is not None:
             task.runtime.inherits_priority = False
+        # The offset comes from a priority plugin. It is replaced too, but a task gets no options only to store None.
         if task.options is not None or offset_ms is not None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)

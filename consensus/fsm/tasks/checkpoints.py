@@ -48,12 +48,14 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
 
     The final checkpoint is committed with the task's result, and retained after the task has succeeded.
     """
+    # The record is taken out and put back, so that the table counts its new size.
     record = store.checkpoints.drop(task.id) if task.id in store.checkpoints.records else TaskCheckpoints(task.id)
     record.last += 1
     if is_final:
         record.final = record.last
     if record.chosen and task.fence > record.chosen_at:
-        # This attempt resumed from the selected checkpoint, so later checkpoints belong to an abandoned run.
+        # This attempt began after an operator chose a checkpoint, and resumed from it. The checkpoints after the chosen
+        # one belong to an abandoned run.
         record.saved = [saved for saved in record.saved if saved.number <= record.chosen]
         record.chosen = 0
         record.chosen_at = 0

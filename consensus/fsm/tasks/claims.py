@@ -26,7 +26,10 @@ from quorate.scheduling.model.task import Task
 
 
 def claim(store: Store, command: Claim) -> Done:
-    """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted."""
+    """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted.
+
+    The command names each task with the number of attempts that the peer has seen, so that an outdated claim fails.
+    """
     session = store.session_of(command)
     tasks = store.tasks.records
     fences = []
@@ -47,7 +50,7 @@ def claim(store: Store, command: Claim) -> Done:
             continue
         transitions.start(store, task, session.peer, session.incarnation)
         task.delegated = command.delegated
-        if version:
+        if version:  # The task's arguments do not fit the handler version that a rollout selects.
             override_version(store, task, version)
         declared = None if handler is None else handler.declaration_on(session.peer)
         is_workflow = declared is not None and declared.is_workflow and not task.is_in_failure_handler
@@ -69,6 +72,7 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
     if task.throttle is not None and not task.is_in_failure_handler:
         return  # The throttle with which a task was accepted takes precedence.
     store.tasks.touch(task.id)
+    # The indexes depend on the throttle, so the task leaves them while that changes.
     store.leave(task)
     store.throttle_index.adjust(task, -1)
     task.options = task.options or TaskOptions()  # The indexes look for a throttle only in tasks with options.
@@ -88,7 +92,10 @@ def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) ->
 
 
 def withdraw(store: Store, command: WithdrawClaim) -> None:
-    """Undo a claim. If it was delegated, make placement avoid its peer until that peer updates its session."""
+    """Undo a claim. If it was delegated, make placement avoid its peer until that peer updates its session.
+
+    A delegated claim is one that another peer has made on behalf of the peer that was to run the task.
+    """
     task = check_fence(store, command)
     session = store.sessions.records.get(task.peer)
     if session is not None and task.delegated:
@@ -96,4 +103,4 @@ def withdraw(store: Store, command: WithdrawClaim) -> None:
         session.missed_claim = True
     store.throttle_index.refund_start(task)
     transitions.requeue(store, task, "withdrawn", command.reason)
-    task.started_stamp = 0  # `attempt` never decreases. See `Task.started_attempts`.
+    task.started_stamp = 0  # This marks the attempt as never started, so the next one reuses its number.

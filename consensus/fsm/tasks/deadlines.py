@@ -28,7 +28,10 @@ MAX_PRIORITY = 100
 
 
 def start_expiry(store: Store, task: Task, waited_ms: int) -> None:
-    """Set the time at which a new task expires. Its submission has already waited for `waited_ms`."""
+    """Set the time at which a new task expires. Its submission has already waited for `waited_ms`.
+
+    A fixed time is a Unix time. A duration is also stored as an age of the cluster, which no clock change affects.
+    """
     options = task.options
     if options is None or not (options.expires_in_ms or options.expires_at_ms):
         return
@@ -80,7 +83,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
     This is called when an operator makes the task ready.
     """
     if task.runtime is None or task.runtime.limits.total_due:
-        return
+        return  # The task has no total timeout, or it is still running.
     if task.runtime.is_cancelling or task.is_in_failure_handler:
         return  # The total timeout does not apply to a cleanup or to a failure handler.
     with store.timers.edit_limits(task):
@@ -100,12 +103,13 @@ def enforce_total_timeout(store: Store, task: Task) -> None:
 def enforce_deadline(store: Store, task: Task) -> None:
     """Cancel a task that has reached its deadline, or give it the highest priority, as its options specify."""
     if task.options is not None and task.options.at_deadline == "cancel":
+        # Show the cancellation among the task's recovery decisions.
         add_plan(store, task, PlannedRecovery("deadline", "fail", BUILT_IN), action="cancel")
         endings.cancel_gracefully(store, task, DEADLINE)
         return
     with store.reorder(task), store.timers.edit_limits(task) as runtime:
         task.priority = MAX_PRIORITY
         runtime.inherits_priority = False
-        runtime.limits = replace(runtime.limits, is_escalated=True)
+        runtime.limits = replace(runtime.limits, is_escalated=True)  # The deadline must not fire again.
     transitions.record_event(store, task, "escalated")
     pass_priority_to_children(store, task)

@@ -37,7 +37,7 @@ def notify_early(store: Store, task: Task) -> None:
 
 def notify_next(store: Store, ended: Tombstone) -> None:
     """Notify the next dependent of an ended task, or record that there are no more."""
-    waiting = store.graph.dependents.get(ended.id, ())
+    waiting = store.graph.dependents.get(ended.id, ())  # Their sequence numbers, in ascending order.
     position = bisect_right(waiting, ended.notified_seq)
     if position < len(waiting):
         store.history.tombstones.touch(ended.id)
@@ -59,7 +59,7 @@ def _notify(store: Store, task: Task, ended: Tombstone) -> None:
     elif task.state is BLOCKED and not task.pending_dependencies:
         unblock(store, task)
     else:
-        store.throttle_index.suspect(task.id)
+        store.throttle_index.suspect(task.id)  # Its remaining dependencies may all be part of a deadlock.
 
 
 def fails_dependent(task: Task, ended: Tombstone) -> bool:
@@ -72,7 +72,8 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     if ended.state is State.FAILED:
         message = coded("dependency.failed", task=ended.id)
         if ended.namespace == task.namespace and (dependency := ended.record) is not None:
-            # The causes let a bulk retry find this task. Those of another namespace must not be revealed.
+            # Copy the calls that made the dependency fail, so that a bulk retry of that cause finds this task too.
+            # Those of another namespace must not be revealed.
             store.tasks.touch(task.id)
             runtime_of(task).skipped_for = list_skip_causes(dependency) or list_causes(dependency)
     else:

@@ -54,7 +54,10 @@ class StagedEffects(msgspec.Struct):
     arrivals: list[Arrive] = []
 
     def validate(self, staged: Sequence[Operation]) -> None:
-        """Raise `Rejection` unless all side effects can be applied. The state is not changed."""
+        """Raise `Rejection` unless all side effects can be applied. The replicated state is not changed.
+
+        The validated effects are kept in this object for `apply`.
+        """
         if stages := [op for op in staged if isinstance(op, StageTasks)]:
             tasks = tuple([new for stage in stages for new in stage.tasks])
             found = tuple([dependency for stage in stages for dependency in stage.found])
@@ -70,6 +73,7 @@ class StagedEffects(msgspec.Struct):
         self.kind = "release"
         self.releases = [self._held_ticket(op) for op in staged if isinstance(op, StagedRelease)]
         self.kind = "arrival"
+        # The key identifies these arrivals at their barriers, which ignore a repeated key.
         key = self.lease if self.append_number is None else f"{self.lease}/{self.append_number}"
         for arrival in [op for op in staged if isinstance(op, StagedArrival)]:
             if any((arrival.namespace, arrival.name) == (other.namespace, other.name) for other in self.arrivals):

@@ -51,9 +51,11 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
     Unlike the version check, the result holds for all tasks that share this task's queue, handler and requirements.
     """
     if store.shard.records and is_replaced(store):
-        return "wrong_shard"
+        return "wrong_shard"  # Another Raft group serves this shard now.
+    # The task waits for its turn behind another run of its schedule, or another task with its unique key.
     if task.runtime is not None and task.runtime.key_turn:
         return "overlap" if task.schedule else "unique_key"
+    # The handler of a revoked attempt, of this task or of one with its unique key, may still be running.
     if store.stopping_counts and store.awaits_stop(task):
         return "attempt_stopping"
     is_restricted = task.options or store.pauses.records or store.namespaces.records or store.breaker_index.tripped

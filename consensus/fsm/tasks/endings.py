@@ -38,7 +38,11 @@ def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
 
 
 def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) -> None:
-    """Cancel an unfinished task at once. Unless `has_stopped`, its running attempt becomes a stopping one."""
+    """Cancel an unfinished task at once.
+
+    Unless `has_stopped`, the handler may still be running, so its attempt keeps its locks and resources until its peer
+    reports the stop.
+    """
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
     transitions.stop(store, task)
@@ -73,8 +77,10 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     dependencies = _keep_dependencies(store, task) if state is FAILED else []
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
+    # If the task has dependents, their notification is pending until housekeeping has told them all.
     rows.add_row(store, task, archived_blobs, PENDING if task.id in store.graph.dependents else COMPLETE)
     for dependency in task.after:
+        # The dependency no longer inherits this task's priority, and this task no longer needs its tombstone.
         store.stale_priorities[dependency] = None
         drop_if_unused(store, dependency)
 
@@ -83,7 +89,7 @@ def _update_workflows(store: Store, task: Task) -> None:
     """Close the journal of an ending task if it is a workflow, and tell the workflow that has called it."""
     signals.hand_over_unread(store, task, task.state)
     closing.close_journal(store, task, has_succeeded=task.state is SUCCEEDED)
-    store.throttle_index.suspect(task.id)
+    store.throttle_index.suspect(task.id)  # It now waits for the children that it has left, which may be a deadlock.
     if task.lineage is not None:
         children.end_call(store, task.lineage.parent, children.outcome_of(store, task))
 
@@ -117,7 +123,8 @@ PARENT_ENDED = "parent_ended"
 def cancel_gracefully(store: Store, task: Task, reason: str) -> None:
     """Cancel an unfinished task, or request the cancellation if it is a started workflow."""
     if task.runtime is not None and task.runtime.summary.dropped_signals and task.error is not None:
-        # Only the failure handler is left to cancel. The run must end as failed, so that a retry can read its signals.
+        # The workflow has already failed with unread signals, and only its failure handler is left to cancel. It must
+        # end as failed, because only a failed task can be retried to read those signals.
         transitions.keep_until_stopped(store, task, needs_stack=False)
         fail(store, task, task.error, "")
     elif not runs.request_cancellation(store, task, reason):

@@ -53,10 +53,11 @@ def fail_attempt(
     that this is given and that the task has retries left.
     """
     if planned is None:
+        # A failure handler has a retry policy of its own, which the peer has already applied to `retry_ms`.
         may_retry = task.is_in_failure_handler or (task.retry is not None and task.failures < task.retry.max)
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     workflow = journals.find_open(store, task.id)
-    if workflow is not None and workflow.version:
+    if workflow is not None and workflow.version:  # The task is a workflow that has started.
         is_interrupted = error.type != workflow.raised_type  # The error does not come from the workflow's function.
         if is_interrupted and runs.survive(store, task, workflow, error):
             return
@@ -67,7 +68,7 @@ def fail_attempt(
         runs.stall(store, task, DIVERGED, error.message)
         return
     runs.end_stall(store, task)
-    if planned.counts:
+    if planned.counts:  # An error that indicates bad input, such as `quorate.Fail`, is not held against the handler.
         breakers.record_attempt(store, task, breakers.FAILED)
         rollouts.record_outcome(store, task, "failed")
     add_plan(store, task, planned)
@@ -102,7 +103,11 @@ def time_out(store: Store, task: Task) -> None:
 def fail_task(
     store: Store, task: Task, error: TaskError, reason: str, failure: FailureType, *, has_stopped: bool = False
 ) -> None:
-    """Fail a task in any state for an external cause, such as a failed dependency. Run its failure handler, if any."""
+    """Fail a task in any state for an external cause, such as a failed dependency. Run its failure handler, if any.
+
+    `failure` selects the recovery decision, which may hold the task instead. Unless `has_stopped`, a running attempt
+    keeps its locks and resources until its peer reports that the handler has stopped.
+    """
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
     store.tasks.touch(task.id)
@@ -111,7 +116,7 @@ def fail_task(
     # A task that is simply skipped for its dependency records no plan, because nothing was decided.
     if failure == "deadline" or planned.action != "fail" or planned.strategy != BUILT_IN:
         add_plan(store, task, planned)
-    if task.is_in_failure_handler:
+    if task.is_in_failure_handler:  # The task has failed before, and keeps that error.
         _end_failed(store, task)
         return
     if planned.action == "hold" and failure == "deadline":
@@ -161,7 +166,10 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
 
 
 def hand_back(store: Store, task: Task, op: Requeue) -> None:
-    """Make a running task ready again without using a retry."""
+    """Make a running task ready again without using a retry.
+
+    If the task is suspected of blocking or ending workers, `op.group_size` limits how many attempts share its worker.
+    """
     transitions.requeue(store, task, "handed_back", op.reason)
     if op.group_size:
         runtime_of(task).group_size = op.group_size
@@ -177,7 +185,10 @@ def _final_action(task: Task) -> RecoveryAction:
 
 
 def _apply_decision(store: Store, task: Task, error: TaskError, planned: PlannedRecovery) -> None:
-    """Store the error of an attempt, and retry the task or give it up, as planned."""
+    """Store the error of an attempt, and retry the task or give it up, as planned.
+
+    The error of a failure handler is stored separately, so that the task keeps its original error.
+    """
     if task.is_in_failure_handler:
         runtime_of(task).failure_handler = FailureHandlerRun(is_active=True, error=error)
     else:

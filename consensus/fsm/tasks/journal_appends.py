@@ -49,7 +49,7 @@ def append(store: Store, command: AppendJournal) -> Done:
     record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
     if command.number < record.next_number:
         return Done()  # The peer has sent an applied write again.
-    if command.wanted_signal:
+    if command.wanted_signal:  # The command only asks to move unread signals from the backlog to the journal.
         if command.records or _has_side_effects(command):
             raise Rejection("malformed.wanted_signal", field="wanted_signal")
         appends.load_signals(store, task, command)
@@ -96,11 +96,13 @@ def _append_with_side_effects(
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
     if stage.tasks:
+        # A single child may exceed a quota that workflows have filled, or none of them could ever end.
         is_only_child = len(new_children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
         # Any choice lets a child workflow continue from its failure, or start again if it cannot continue.
         staged.tasks.choice = "failure" if record.has_choice else None
         staged.tasks.on_created = partial(appends.link_child, task, calls)
+        # A signal with start may reach an existing run instead of starting one. The journal must record that run's ID.
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
 
     if command.signal is not None:
@@ -114,7 +116,10 @@ def _append_with_side_effects(
 
 
 def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, repeated: dict[TaskId, Task]) -> None:
-    """Deliver the results of the repeated calls that have succeeded meanwhile, and cancel the cancelled calls."""
+    """Deliver the results of the repeated calls that have succeeded meanwhile, and cancel the cancelled calls.
+
+    `repeated` has the earlier tasks of the calls that a retried workflow makes again.
+    """
     for old in repeated.values():
         if old.state is State.SUCCEEDED:
             children.end_call(store, record.task, children.outcome_of(store, old))
@@ -131,9 +136,10 @@ def _find_repeated(
     for call in calls:
         if (task := _find_ended(store, command, call)) is None:
             continue
-        if task.lineage is None or task.lineage.parent != command.task:
+        if task.lineage is None or task.lineage.parent != command.task:  # The ID belongs to an unrelated task.
             raise Rejection("duplicate_id.task", field="id", task=call)
         if task.state is not State.SUCCEEDED:
+            # The task will run again, so it needs its archived journal and checkpoints.
             archive.check_restored(store, task)
             # A child workflow whose own retry would be unsafe needs the operator's choice too.
             if not record.has_choice:
@@ -156,7 +162,11 @@ def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | No
 
 
 def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
-    """Return the ignored children that are unfinished, or whose failure is not counted yet."""
+    """Return the ignored children that are unfinished, or whose failure was left to the workflow.
+
+    A child is ignored if its workflow has returned or restarted without reading its outcome. A failure that was left to
+    the workflow to handle must then be shown to operators.
+    """
     if command.ignored and (command.effects or (command.tasks or NO_TASKS).tasks):
         raise Rejection("malformed.ignored", field="ignored")
     found = []
@@ -178,7 +188,7 @@ def _mark_ignored(store: Store, child: Task) -> None:
     runtime.is_ignored = True
     runtime.failed_while_awaited = False
     if not is_unfinished:
-        rows.replace_row(store, child)
+        rows.replace_row(store, child)  # An ended task is only a copy of its row in the history.
 
 
 def _plan_tasks(

@@ -61,7 +61,7 @@ def report_stop(store: Store, command: ReportStop) -> None:
             _record_stack(store, attempt, command.stack)
     if command.has_stopped:
         release_attempt_locks(store, attempt_owner_id(attempt.task, attempt.fence))
-        _end(store, attempt)
+        _end_stopping_attempt(store, attempt)
 
 
 def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
@@ -74,8 +74,9 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
         return
     tombstone = store.history.tombstones.records.get(attempt.task)
     if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
-        # After a retry, the task's error belongs to another attempt.
+        # The task has left the replicated state, or was retried, so that its error belongs to another attempt.
         return
+    # The stack needs an error to carry it, so a cancelled task gets one.
     if task.state is State.CANCELLED:
         message = None if task.reason else coded("task.cancelled")
         task.error = TaskError("Cancelled", task.reason, traceback=stack, coded=message)
@@ -84,12 +85,12 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
     replace_row(store, task)
 
 
-def _end(store: Store, attempt: StoppingAttempt) -> None:
+def _end_stopping_attempt(store: Store, attempt: StoppingAttempt) -> None:
     """Delete a stopping attempt, release what it has held, and deliver the outcome that was withheld for it."""
     store.stopping.drop(attempt.task)
-    store.throttle_index.suspect(attempt.task)
-    store.leases.orphan(attempt_owner_id(attempt.task, attempt.fence))
-    if attempt.call is not None:
+    store.throttle_index.suspect(attempt.task)  # A deadlock is not detected while one of its tasks is stopping.
+    store.leases.orphan(attempt_owner_id(attempt.task, attempt.fence))  # Housekeeping releases its locks.
+    if attempt.call is not None:  # The task's workflow may learn the outcome only now that the handler has stopped.
         end_call(store, *attempt.call)
 
 
@@ -119,7 +120,7 @@ def record_peer_activity(store: Store, peer: str, incarnation: int) -> None:
     """Record that a peer is alive, which shows that it did not fail together with the peers that failed earlier."""
     session = store.sessions.records.get(peer)
     if session is None or session.incarnation != incarnation:
-        return
+        return  # Only the process that opened the session shows that the peer has survived.
     for loss in _losses_awaiting(store, peer):
         _stop_awaiting(store, loss, peer)
 
@@ -174,6 +175,7 @@ def open_session(store: Store, command: OpenSession) -> None:
     session = store.sessions.records.get(command.peer)
     _check_session(store, command, session)
     store.output.changed_peers.append(command.peer)
+    # The first session of a cluster supplies the secret that makes derived IDs unpredictable.
     store.now.id_key = store.now.id_key or command.id_key
     record_build(store, command.peer, command.build)
     if command.shard is not None:
@@ -243,7 +245,8 @@ def _replace_declaration(store: Store, handler: HandlerRecord, peer: str, declar
     previous_throttle = handler.throttle
     handler.declared = declared
     handler.differing = differing
-    # Workflows from before the deploy must not fail for its changes. These two fields let them be recognized.
+    # Record when the throttle or the parameter types changed, as the sequence number of the last earlier task. A
+    # workflow that was submitted before a deploy must not fail because of that deploy's changes.
     if handler.throttle != previous_throttle:
         handler.throttle_changed_seq = store.now.seq
     if previous is not None and previous.types_digest != declared.types_digest:
@@ -261,18 +264,24 @@ def _forget_declarations(store: Store, session: PeerSession) -> None:
 
 
 def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
-    """Delete a session and end its stopping attempts. The caller must have dealt with its running tasks."""
+    """Delete a session and end its stopping attempts. The caller must have dealt with its running tasks.
+
+    `kind` names the event that is emitted.
+    """
     _forget_declarations(store, session)
     for _, attempt in sorted(store.stopping.records.items()):
         if attempt.peer == session.peer:
-            _end(store, attempt)
+            _end_stopping_attempt(store, attempt)
     store.sessions.drop(session.peer)
     store.output.changed_peers.append(session.peer)
     _emit(store, kind, session)
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
-    """Give a live session the peer's current description. An expiry that the leader decided earlier is now void."""
+    """Give a live session the peer's current description.
+
+    An expiry names the `opened_index` that the leader saw, so the new index makes any earlier expiry ineffective.
+    """
     changed = session.info != info
     with store.sessions.edit(session):
         session.ttl_ms = command.ttl_ms

@@ -52,13 +52,18 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
     _check_stopped(store, task, command.choice)
     _check_key_holders(store, task)
     submission = submit.SubmissionPlan(choice=command.choice)
+    # The retry is planned like a submission, so that the same checks of limits and dependencies apply.
     submission.new[task.id] = NewTask(task.id, task.handler, task.args, task.namespace, after=task.after)
     _resolve_dependencies(store, submission, task, command)
     return RetryPlan(task, submission)
 
 
 def check_choice(store: Store, task: Task, children: RetryPoint, choice: RetryFrom | None) -> None:
-    """Reject the retry of an ended workflow that needs another choice. See `RetryTask` for the arguments."""
+    """Reject the retry of an ended workflow that needs a choice other than the given one.
+
+    The operator's `choice` says where a workflow continues if the default would be unsafe. `children` describes the
+    risks in the child workflows that the retry continues.
+    """
     point = retry_point_of(task).including(children)
     if needed := find_needed_choice(point, rewind.find_obstacle(store, task), choice):
         raise Rejection("needs_choice", task=task.id, choice=needed)
@@ -67,7 +72,7 @@ def check_choice(store: Store, task: Task, children: RetryPoint, choice: RetryFr
 def _find_failed(store: Store, command: RetryTask) -> Task:
     """Return the failed task that a command names, or reject the command."""
     task = store.tasks.records.get(command.task) or submit.find_ended(store, command)
-    # A bulk retry names the last end that it has seen, so that it does not retry the same task twice.
+    # A bulk retry passes the latest `end_seq` that it has seen. A later end means that the task was retried since.
     has_failed_again = command.ended_by is not None and task.end_seq > command.ended_by
     if was_retried(task) and (task.state is not FAILED or has_failed_again):
         raise Rejection("already_retried", task=task.id, state=task.state)
@@ -99,6 +104,7 @@ def _check_superseded(store: Store, task: Task, command: RetryTask) -> None:
     key = unique_key_of(task)
     if key is None or task.options is None or not task.options.debounce_ms:
         return
+    # A newer task may be in the history, noted in this task, unfinished, or have ended since the proposer's search.
     newest_seq = max(
         command.newest_seq,  # The proposer has found it in the history.
         (task.runtime or EMPTY_RUNTIME).successor_seq,

@@ -20,13 +20,16 @@ _DECLARED_FIELDS: OwnOptions = ("total_timeout_ms", "requires", "where", "prefer
 
 
 def note_own_options(store: Store, task: Task, new: NewTask) -> None:
-    """Record in a task which options of its submission are not those of its handler."""
+    """Record in a task which options of its submission are not those of its handler.
+
+    A manual retry keeps these options, and takes all others from the handler's current declaration.
+    """
     own = [name for name in new.own_options if name not in _DECLARED_FIELDS]
     if new.options is not None:
         declared = _find_declared_options(store, task)
         given = [name for name in _DECLARED_FIELDS if getattr(new.options, name)]
         own += [name for name in given if getattr(new.options, name) != getattr(declared, name)]
-    if own or task.runtime is not None:
+    if own or task.runtime is not None:  # Replace an earlier list, but create no runtime record for an empty one.
         runtime_of(task).own_options = tuple(dict.fromkeys(own))
 
 

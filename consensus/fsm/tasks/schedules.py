@@ -171,7 +171,7 @@ def fire(store: Store, command: FireSchedule) -> None:
     with store.schedules.edit(schedule):
         schedule.next_ms = command.next_ms
         schedule.problem = command.problem
-        if command.due_ms:
+        if command.due_ms:  # Otherwise no occurrence was due, so none is recorded as done.
             _set_next(store, schedule, command.next_ms, last_ms)
     if command.missed:
         schedule.missed += command.missed
@@ -188,18 +188,22 @@ def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int
 
 
 def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int = MAX_MS) -> None:
-    """Set the next occurrence, and record that the earlier ones are done.
+    """Set the next occurrence, and record in `starts_ms` the time up to which the occurrences are done.
 
     If `next_ms` is 0, the leader must compute it. The occurrences up to `last_ms`, or else up to now, are then done.
     """
     schedule.next_ms = next_ms
     done_ms = next_ms - 1 if next_ms else last_ms
-    # `starts_ms` is on the clock of the timestamps, which is ahead of the scheduling time after a setback.
+    # `starts_ms` is a log timestamp. If the hosts' clocks were set back, those are ahead of the scheduling time by
+    # `setback_ms`.
     schedule.starts_ms = min(store.wall_ms, done_ms + store.now.adjustments.setback_ms)
 
 
 def reset_next_occurrences(store: Store) -> None:
-    """Make the leader compute every next occurrence again, because the clocks were set back or have returned."""
+    """Make the leader compute every next occurrence again, because the clocks were set back or have returned.
+
+    The new generation rejects a `FireSchedule` that was computed with the old clock.
+    """
     for schedule in [schedule for schedule in store.schedules.records.values() if not schedule.paused]:
         with store.schedules.edit(schedule):
             schedule.next_ms = 0
@@ -236,7 +240,11 @@ def unfinished_runs(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
 
 
 def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence, overlap: str) -> None:
-    """Create a task, queue the occurrence or skip it, according to the overlap policy."""
+    """Create a task, queue the occurrence or skip it, according to the overlap policy.
+
+    If an earlier run is unfinished, `skip` skips the occurrence, `queue` lets it wait, and `replace` cancels that run.
+    `allow` creates a task regardless, up to `MAX_LIVE`. A full queue skips the occurrence too.
+    """
     store.schedules.touch(schedule.address)
     has_runs = bool(unfinished_runs(store, schedule))
     must_queue = overlap == "queue" and (has_runs or schedule.waiting)
@@ -338,6 +346,7 @@ def release_retry(store: Store, full_name: str) -> None:
     index = store.schedule_index
     _, seq = index.retries[full_name][0]
     task = store.by_seq[seq]
+    # Clearing `key_turn` ends the task's wait. The index then counts it as a run instead of as a waiting retry.
     with store.reorder(task):
         index.adjust_task(task, -1)
         runtime_of(task).key_turn = 0
@@ -380,7 +389,10 @@ def declare_withheld(store: Store) -> None:
 
 
 def expire(store: Store, command: ExpireDeclarations) -> None:
-    """Drop those declarations of an offline peer that no longer count."""
+    """Drop those declarations of an offline peer that no longer count.
+
+    The command is ignored if the peer has returned since it was proposed.
+    """
     if command.peer not in store.sessions.records:
         for schedule in _declared_by(store, command.peer):
             if schedule.can_expire(command.peer, is_member=command.is_member):
@@ -392,7 +404,10 @@ def _declared_by(store: Store, peer: str) -> list[ScheduleRecord]:
 
 
 def _withdraw(store: Store, schedule: ScheduleRecord, peer: str) -> None:
-    """Remove a peer's declaration. Peers that are offline miss this deploy, so their declarations become outdated."""
+    """Remove a peer's declaration. Peers that are offline miss this deploy, so their declarations become outdated.
+
+    An outdated declaration never takes effect.
+    """
     sources = [
         source if source.peer in store.sessions.records else replace(source, outdated=True)
         for source in schedule.sources
@@ -421,7 +436,7 @@ def _set_sources(store: Store, schedule: ScheduleRecord, sources: list[ScheduleS
     if not sources:
         store.schedules.drop(schedule.address)
         return
-    current = [source for source in sources if not source.outdated]
+    current = [source for source in sources if not source.outdated]  # The others' peers were offline during a deploy.
     newest = max(current, key=lambda source: source.revision, default=None)
     with store.schedules.edit(schedule):
         schedule.sources = sources

@@ -41,6 +41,7 @@ def stage_batch(store: Store, command: StageBatch) -> None:
     plan = _plan_batch(store, command, tasks)
     namespaces.consume_tokens(store, tasks)
     for found in plan.found.values():
+        # Housekeeping cannot search the history, so ended dependencies return to the replicated state.
         submit.restore_tombstone(store, found)
     for position, task in enumerate(tasks, start=record.next_position):
         store.staging.tasks.put(StagedTask(parent.id, position, task))
@@ -80,6 +81,7 @@ def settle_next(store: Store, record: StagingRecord) -> None:
     _, task_id = remaining[0]
     staged = store.staging.tasks.records[task_id]
     task = staged.task
+    # `original` is set if the task has already turned out to be a duplicate, and then only remains to be deleted.
     if record.state == "committed" and staged.original is None:
         actual = _create(store, record, task)
         if actual != task.id and task.id in store.staging.index.needed:
@@ -97,13 +99,15 @@ def settle_next(store: Store, record: StagingRecord) -> None:
 
 def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
     """Create a staged task. Return its ID, or that of the task of which it is a duplicate."""
+    # A dependency that has turned out to be a duplicate is replaced by its original.
     earlier = filter(None, map(store.staging.tasks.records.get, task.after))
     aliases = {staged.task.id: staged.original for staged in earlier if staged.original is not None}
     try:
         plan = submit.plan_staged_task(store, task, aliases)
     except Rejection as rejection:
         # A result from a minority partition has taken the key, or a dependency is a duplicate of a task that has left
-        # the replicated state. The parent has already succeeded, so the child reports the rejection.
+        # the replicated state. The parent has already succeeded, so the child is created without its keys and options,
+        # and fails with the rejection.
         if not store.knows_task(task.id):
             bare = replace(task, key="", digest=b"", options=None, supersedes=None)
             submit.apply_submission(store, SubmissionPlan(new={task.id: bare}, is_charged=True), record.lineage)

@@ -128,6 +128,9 @@ def plan_submission(
     """Validate new tasks without changing the state.
 
     `ending` is the task whose result is committed together with the new tasks, if any. Its unique key counts as free.
+    `found` has the ended dependencies that the proposer found in its history, as of the log index `lookup_index`.
+    `repeated` is None unless a workflow submits the tasks, and then has the ended tasks that its retry runs again.
+    `is_only_child` says that a workflow without unfinished children submits one, which a quota may exempt.
     """
     plan = SubmissionPlan(repeated=repeated, is_only_child=is_only_child)
     if store.shard.records:
@@ -151,6 +154,7 @@ def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId])
     """Plan the creation of a staged task. No limit applies, because it has counted against them since it was staged."""
     plan = SubmissionPlan(aliases=aliases, is_charged=True)
     _deduplicate(store, plan, (task,), store.now.index, NO_TASK)
+    # A task with options may have been given a dependency on the holder of its unique key.
     if task.after or plan.with_options:
         _resolve_dependencies(store, plan, (), store.now.index)
     return plan
@@ -189,6 +193,7 @@ def _deduplicate(
                 raise Rejection("key_reused.task", field="key", key=task.key, task=first.id)
             _add_alias(plan, task, first.id)
             continue
+        # A call that a retried workflow makes again may reuse the ID of its ended task.
         has_ended = task.id in store.history.tombstones.records and task.id not in (plan.repeated or ())
         if task.id in plan.new or task.id in store.tasks.records or has_ended:
             raise Rejection("duplicate_id.task", field="id", task=task.id)
@@ -196,11 +201,12 @@ def _deduplicate(
             if lookup_index < store.now.lookup_floor:  # A task with this key may have just moved to the history.
                 raise Rejection("stale_lookup")
             keys[task.namespace, task.key] = task
-        if task.options is None and task.signal is None:
+        if task.options is None and task.signal is None:  # The task cannot have a unique key.
             plan.new[task.id] = task
             plan.ids.append(task.id)
             continue
         original = _plan_by_unique_key(store, plan, task, unique_keys, ending)
+        # A repetition of this request must return the same original, so its idempotency key is recorded too.
         if original is not None and task.key:
             keys[task.namespace, task.key] = KeyUse(original, task.digest)
             plan.duplicates.append(task)
@@ -209,7 +215,11 @@ def _deduplicate(
 def _plan_by_unique_key(
     store: Store, plan: SubmissionPlan, task: NewTask, request_keys: dict[UniqueKey, TaskId], ending: TaskId
 ) -> TaskId | None:
-    """Add a task that may have a unique key to the plan. Return the task that stands for it if it is a duplicate."""
+    """Add a task that may have a unique key to the plan. Return the task that stands for it if it is a duplicate.
+
+    Return None for a new task. `request_keys` has the unique keys of the request's earlier tasks, and gains this one.
+    The key of `ending`, whose result is committed with the request, counts as free.
+    """
     existing = _first_with_unique_key(store, request_keys, task, ending)
     original = _find_original(store, plan, task, existing, ending)
     if original is not None:
@@ -235,7 +245,7 @@ def _find_original(
     """
     if task.signal is not None:
         receiver = find_receiver(store, task, ending)
-        if receiver is None and existing in plan.new:
+        if receiver is None and existing in plan.new:  # An earlier task of this request starts the workflow.
             receiver = existing
         plan.signals.append((task, receiver or task.id))
         return receiver
@@ -282,7 +292,7 @@ def _first_with_unique_key(
 
 def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
     """Return the latest unfinished task other than `ending` that has a unique key or waits for it, or None."""
-    if key in store.unique_keys.waiting:
+    if key in store.unique_keys.waiting:  # The tasks that wait for the key come after all that have it.
         _, seq = store.unique_keys.waiting[key][-1]
         return store.by_seq[seq].id
     holders = (store.by_seq[seq].id for seq in reversed(store.unique_keys.holders.get(key, ())))
@@ -317,7 +327,10 @@ def _resolve_dependencies(
 def resolve_dependency(
     store: Store, plan: SubmissionPlan, found: FinishedDependency | None, task: TaskId, lookup_index: int
 ) -> None:
-    """Check that a dependency is in the replicated state, or else that the proposer has `found` it in its history."""
+    """Check that a dependency is in the replicated state, or else that the proposer has `found` it in its history.
+
+    In the second case, add its outcome to the plan.
+    """
     if task not in store.tasks.records and task not in store.history.tombstones.records:
         store.check_lookup(lookup_index)
         if found is None or found.state not in TERMINAL_STATES:
@@ -338,6 +351,7 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if plan.signals or plan.replacements:
         size += _check_changes_to_existing(store, plan)
     total_bytes = store.live_bytes + size
+    # A submission that adds nothing, such as a duplicate, is accepted even above the limits.
     if size > 0 and total_bytes > bounds.live_bytes:
         raise Rejection("too_many_bytes", limit=bounds.live_bytes)
 
@@ -389,7 +403,7 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         failed_dependency = _begin(store, task, "retried" if old else "submitted", is_held=new.held and not old)
         if failed_dependency is not None:
             with_failed_dependency.append((task, failed_dependency))
-        elif task.after and not old:
+        elif task.after and not old:  # The dependencies of a new task inherit its priority below.
             with_dependencies.append(task)
 
     # A debounced duplicate or a signal may be meant for one of the tasks that were just created.
@@ -427,7 +441,7 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
     if holder.options is not None and holder.options.debounce_ms:
         store.tasks.touch(latest)
         runtime_of(holder).successor_seq = task.seq
-    if key in store.unique_keys.waiting:
+    if key in store.unique_keys.waiting:  # A manual retry waits for the key, so this task joins the queue behind it.
         runtime_of(task).key_turn = task.seq
 
 
@@ -440,16 +454,22 @@ def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
 
 
 def start_next_runs(store: Store) -> None:
-    """Create the workflows that have received unread signals. No limit applies, because each replaces another."""
+    """Create the workflows that have received unread signals. No limit applies, because each replaces another.
+
+    A workflow that ends without reading its signals passes them to a *next run*, whose task is created here.
+    """
     while store.next_runs:
         run, types_digest, dropped_by = store.next_runs.pop(0)
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
-        # Any task that could read the signals would have received them, so this one is in its failure handler.
+        # A holder of the unique key that could read the signals would have received them. Any holder that is left is
+        # thus in its failure handler, and the new run waits for it.
         holder = _first_with_unique_key(store, {}, run, NO_TASK)
         if holder is not None:
             plan.new[run.id] = replace(run, run_after_failure=True)
             plan.after[run.id] = (holder,)
         apply_submission(store, plan)
+        # The previous run has read none of these signals either. This one fails at once, so that runs do not follow
+        # each other forever, and a manual retry can still read the signals.
         if dropped_by:
             error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
             endings.fail(store, store.tasks.records[run.id], error, "")
@@ -466,6 +486,7 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
     if found.id in store.history.tombstones.records:
         return
     size = len(found.result or b"")
+    # This tombstone has no row in the history and no lifetime of its own, so the fields for those are empty.
     tombstone = Tombstone(
         id=found.id,
         seq=0,
@@ -488,7 +509,7 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
     """Return the record of a new task, with the next sequence number. `_begin` gives it its first real state."""
     store.now.seq += 1
-    delay_ms = max(0, new.delay_ms - new.waited_ms)
+    delay_ms = max(0, new.delay_ms - new.waited_ms)  # Time in an outbox counts towards the delay.
     task = Task(
         new.id,
         store.now.seq,
@@ -521,13 +542,18 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
     if task.options is not None:
         start_expiry(store, task, new.waited_ms)
         postpone(store, task)
-    if new.supersedes is not None:  # The record outlasts this task, which may expire or be purged before the failure.
+    if new.supersedes is not None:
+        # This debounced task follows a failed one, whose retry would run outdated arguments. A separate record says so,
+        # because this task may expire or be purged before the failed one does.
         archive.put(store, name_superseded(new.supersedes), task.namespace, new.supersedes, b"", is_failure=True)
     return task
 
 
 def _find_types_digest(store: Store, new: NewTask, lineage: Lineage | None) -> bytes:
-    """Return the digest of the handler's current types, if the task is a workflow or the child of one."""
+    """Return the digest of the handler's current types, if the task is a workflow or the child of one.
+
+    Otherwise return b"". The digest later shows whether a deploy has changed the types since the submission.
+    """
     declared = store.declaration_of(new.handler)
     if declared is None:
         return b""
@@ -571,7 +597,7 @@ def _begin(store: Store, task: Task, kind: str, *, is_held: bool = False) -> Tom
         tombstone = store.history.tombstones.records.get(dependency)
         if tombstone is None or (tombstone.notify_state is NotifyState.PENDING and tombstone.notified_seq < task.seq):
             # The dependency is unfinished, or housekeeping has yet to reach this task among its dependents.
-            task.pending_dependencies += 1  # The task will be notified later.
+            task.pending_dependencies += 1
         elif failed_dependency is None and fails_dependent(task, tombstone):
             failed_dependency = tombstone
             task.pending_dependencies += 1  # Keep the task blocked until the caller fails it.
@@ -599,6 +625,7 @@ def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     task.timeout_ms = timeout_for_retry(store, task)
     task.options = options_for_retry(store, task)
     # Another task may have taken the key, or another run of the schedule may have begun, since the failure.
+    # The retry then waits for its turn.
     if unique_key_of(task) in store.unique_keys.holders or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, "retried")) is not None:
@@ -642,7 +669,10 @@ def is_plausible(store: Store, task: Task) -> bool:
 
 
 def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> None:
-    """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome."""
+    """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome.
+
+    If the task is a workflow, the operator's `choice` says whether it continues or starts again.
+    """
     if task.id in store.history.tombstones.records:
         retract_notifications(store, store.history.tombstones.drop(task.id))
     archive.revive(store, task)
@@ -676,7 +706,10 @@ def is_replaceable(task: Task | NewTask) -> bool:
 
 
 def postpone(store: Store, task: Task) -> None:
-    """Set the start time of a task, if it is debounced."""
+    """Set the start time of a task, if it is debounced.
+
+    Each submission delays the start by `debounce_ms` from now, within the limit of `debounce_max_ms`.
+    """
     options = task.options
     if options is None or not options.debounce_ms:
         return
@@ -708,6 +741,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     start_total_timeout(store, task)
     postpone(store, task)
     store.attach(task)
+    # The priority may have changed, so what the task and its dependencies inherit is computed again.
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
     if task.state is not State.READY or runtime.delay.until_age > store.age:
         transitions.enqueue(store, task, "debounced")

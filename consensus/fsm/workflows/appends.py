@@ -41,7 +41,8 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
             runtime = runtime_of(task)
             runtime.summary = replace(runtime.summary, failed_calls=event.failed_calls)
     record.next_number = min(command.number + 1, MAX_APPEND_NUMBER)
-    # Every replay can write these again, so they must not excuse the next timeout.
+    # Progress lets a workflow survive its next timeout. Every replay can write a `Tick` or `Raised` again, so those do
+    # not count as progress.
     advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
     runs.record_status(store, task, record, command.status, advanced=advanced)
     _restart_timeout(store, task, command.step_timeout_ms)
@@ -75,7 +76,7 @@ def link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child:
     """Give a child the place of its workflow in the ready queue, whose priority may have changed during the attempt."""
     call = calls.get(child.id)
     if call is None or call.kind != "task":
-        return
+        return  # The workflow has only submitted this task, and does not await it as a child.
     runtime = runtime_of(child)
     runtime.position = replace(runtime.position, start_rank=workflow.start_rank)
     runtime.inherits_priority = new.inherits_priority
@@ -129,7 +130,11 @@ def check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None
 
 
 def check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTask]) -> None:
-    """Reject the repetition of a child workflow that has left the history, which would run its steps again."""
+    """Reject the repetition of a child workflow that has left the history, which would run its steps again.
+
+    `forgotten` lists the repeated calls whose earlier tasks are no longer retained. An operator's explicit choice of
+    where to retry permits the repetition.
+    """
     calls = [new.id for new in forgotten if store.is_workflow(new.handler)]
     if not calls or record.has_choice:
         return

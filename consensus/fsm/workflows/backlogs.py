@@ -30,7 +30,7 @@ MAX_PAGE_BYTES = 256 * 1024
 def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> None:
     """Add a signal to the end of the backlog, or return it to the place that it had there."""
     if not record.backlog:
-        record.backlog = store.next_ticket()
+        record.backlog = store.next_ticket()  # A new backlog gets a unique ID.
     # A signal that has been in a backlog keeps its number, and so its place, unless this one already has that number.
     number = signal.backlog_number
     while not number or (record.backlog, number) in store.workflows.backlog_signals.records:
@@ -77,7 +77,7 @@ def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> 
     """Move the oldest signals, or those of one name, to the journal. The pages of a run double in size."""
     by_name = store.workflows.backlog_index.by_name.get(record.backlog)
     if by_name is None:
-        return
+        return  # The backlog is empty.
     numbers = list_numbers(store, record) if name is None else by_name.get(name, ())
     # A page has as many signals as the journal already has, so a run loads at most twice as many as it reads.
     count = min(max(record.signals, FIRST_PAGE_SIGNALS), MAX_PAGE_SIGNALS)

@@ -48,7 +48,11 @@ def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
 
 
 def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[TaskId, Ended] | None:
-    """Deliver or withhold one outcome. Return the parent's own workflow and outcome, if those are now due."""
+    """Deliver or withhold one outcome. Return the parent's own workflow and outcome, if those are now due.
+
+    The parent's outcome is due if the parent has ended and this was the last of its abandoned children. In all other
+    cases, return None.
+    """
     child = outcome.call
     record = store.workflows.journals.records.get(parent)
     abandoned = store.workflows.abandoned.records.get(parent)
@@ -56,7 +60,7 @@ def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[Tas
     is_from_before_restart = record is not None and child in record.earlier_children
     is_abandoned = abandoned is not None and child in abandoned.children
     if not (is_awaited or is_from_before_restart or is_abandoned):
-        return None
+        return None  # The parent has only submitted the task, or no longer waits for it.
     if withhold_outcome(store, child, (parent, outcome)):
         return None
     if record is not None and is_awaited:
@@ -86,7 +90,7 @@ def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> 
 def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId) -> tuple[TaskId, Ended] | None:
     """Note that a child has stopped. If it was the last one, return the withheld outcome of its workflow."""
     store.workflows.abandoned.touch(abandoned.parent)
-    store.throttle_index.suspect(abandoned.parent)
+    store.throttle_index.suspect(abandoned.parent)  # Its remaining children may all be part of a deadlock.
     abandoned.children = [each for each in abandoned.children if each != child]
     return None if abandoned.children else store.workflows.abandoned.drop(abandoned.parent).call
 
@@ -98,8 +102,10 @@ def note_caller(store: Store, task: Task, parent: TaskId) -> None:
     is_awaited = record is not None and task.id in record.children
     is_abandoned = abandoned is not None and task.id in abandoned.children
     if task.state is FAILED and (is_awaited or is_abandoned):
+        # The failure is left to the workflow to handle, unless that has returned or restarted without reading it.
         runtime_of(task).failed_while_awaited = not runtime_of(task).is_ignored
     elif task.state is SUCCEEDED and is_abandoned:
+        # The workflow never received this result, so it is retained for as long as the workflow can be retried.
         runtime_of(task).is_needed_for_retry = True
 
 

@@ -20,12 +20,14 @@ def close_journal(store: Store, task: Task, *, has_succeeded: bool) -> None:
     journals.uncache(store, record)
     runtime = runtime_of(task)
     if record.raised_type is None and record.cancellation is not None:
-        # The function has not raised, so it was ended from outside in the middle of its cleanup.
+        # The function has not raised, so it was ended from outside in the middle of its cleanup. A retry cannot
+        # continue from such a journal.
         runtime.note_obstacle("interrupted")
     if not has_succeeded:
         rewind.prepare_retry(store, record, runtime)
     if record.children or record.earlier_children:
         children.leave_children(store, task, record, has_succeeded=has_succeeded)
+    # The journal will move to the history, so the task keeps the figures that describe it.
     runtime.summary = replace(
         runtime.summary, journal_length=record.length, progress=record.progress, unread_signals=record.unread_signals
     )

@@ -33,7 +33,10 @@ FailTask = Callable[[Store, Task, TaskError, str], None]
 
 
 def resolve(store: Store, fail_task: FailTask) -> None:
-    """End each deadlock that the current log entry has formed."""
+    """End each deadlock that the current log entry has formed.
+
+    The suspects are the nodes whose waits have changed. Ending one deadlock can add further ones.
+    """
     suspects = store.throttle_index.suspects
     while suspects:
         # The nodes are task IDs and tuples, which can be compared only as text. All peers must use the same order.
@@ -88,18 +91,22 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
     cancelled = [] if abandoned is None else abandoned.children
     if task is None:
         return cancelled
+    # A task that can proceed by itself is not held up by the children that it cancelled before a retry.
     awaited = _list_awaited_by_task(store, task)
     return [*awaited, *cancelled] if awaited else ()
 
 
 def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
-    """List what an unfinished task waits for: its throttle, the children that it awaits, or its dependencies."""
+    """List what an unfinished task waits for: its throttle, the children that it awaits, or its dependencies.
+
+    The list is empty if the task does not wait for any of these, or if a timer will end its wait.
+    """
     if task.state not in (READY, BLOCKED) or _has_time_limit(task):
         return ()
     if task.state is READY:
         key = queue_key_of(task)
         return () if key is None else [key]
-    if not task.pending_dependencies:
+    if not task.pending_dependencies:  # A blocked task without pending dependencies is a suspended workflow.
         record = journals.find_open(store, task.id)
         return () if record is None else decode_subset(record.awaited_children, record.children)
     if not _is_child(store, task):
@@ -141,7 +148,10 @@ def _list_tasks(store: Store, knot: Collection[WaitNode]) -> list[Task]:
 
 
 def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
-    """Return the latest `throttle_changed_seq` of the handlers in a knot, and of those that declare one of its keys."""
+    """Return when a deploy last changed the throttle of a handler in a knot, or of one that declares one of its keys.
+
+    A task whose sequence number is no higher than the result was submitted before that deploy.
+    """
     keys = {node[1] for node in knot if isinstance(node, tuple)}
     names = {task.current_handler for task in _list_tasks(store, knot)}
     changes = [

@@ -24,7 +24,7 @@ from quorate.scheduling.model.task import Task, TaskId
 
 
 def find_open(store: Store, task: TaskId) -> WorkflowRecord | None:
-    """Return the record of a workflow that has not ended."""
+    """Return the record of a workflow, or None if it has no journal, has ended or runs its failure handler."""
     record = store.workflows.journals.records.get(task)
     return None if record is None or record.is_closed else record
 
@@ -79,7 +79,10 @@ def announce(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
 
 
 def uncache(store: Store, record: WorkflowRecord) -> None:
-    """Prevent any later attempt from continuing the function that a peer has cached."""
+    """Prevent any later attempt from continuing the function that a peer has cached.
+
+    A peer can keep a suspended function in memory to avoid a replay. `cached_fence` names the attempt that left it.
+    """
     if record.cached_fence:
         store.workflows.journals.touch(record.task)
         record.cached_fence = 0

@@ -23,6 +23,7 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
     """Note in a workflow that is ending what a retry would do, so that a preview does not read its journal."""
     entries = journals.read_all(store, record)
     raised = _describe_failure(entries)
+    # A retry repeats the calls that the failure names and the unfinished children, except for the discarded calls.
     repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
     handlers = journals.list_submitted_children(entries)
     workflows = {call: handler for call, handler in handlers.items() if call in repeated and store.is_workflow(handler)}
@@ -67,6 +68,8 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
         record.timed_out = False
         record.has_started = False
         record.has_choice = choice is not None
+        # The failed run has kept unread signals for its retry. If another run has its unique key now, that one gets
+        # them.
         if runtime.summary.dropped_signals:
             signals.deliver_handover(store, unread_signals.withdraw_dropped(store, task, record))
     if starts_again:
@@ -77,7 +80,8 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
 
 def _continue_from_failure(store: Store, record: WorkflowRecord) -> None:
     """Tell the runtime to rewind the journal, and forget the error or the cancellation that has ended the workflow."""
-    # A run that has not started can have withdrawn signals too, and only this entry hides them from the code.
+    # A run that has not started (it has no `version`) needs the entry too if it has signals or a cancellation.
+    # Otherwise its code would see the old cancellation, or signals that have since gone to another run.
     if record.version or record.signals or record.cancellation is not None:
         journals.append(store, record, Retried())
     record.raised_type = None
@@ -90,7 +94,8 @@ def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
     runtime = runtime_of(task)
     runtime.has_journal = False
     runtime.variants = runtime.variants.with_version("")
-    # This gives the new run another seed, also if only its parent was retried by hand.
+    # The flag changes the seed, and with it the IDs of the calls. It is set here too, because a child workflow starts
+    # again when only its parent is retried by hand.
     runtime.was_retried = True
     record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
     if runtime.published:

@@ -58,11 +58,12 @@ def start(store: Store, task: Task) -> WorkflowRecord:
     record = journals.open_journal(store, task)
     record.has_started = True
     hold_throttle(store, task)
+    # The rank places the workflow and its children ahead of workflows that start later.
     if not task.start_rank:
         store.tasks.touch(task.id)
         runtime = runtime_of(task)
         runtime.position = replace(runtime.position, start_rank=task.fence)
-    if not record.version:
+    if not record.version:  # The journal has no `Started` entry yet.
         _begin_journal(store, task, record)
     return record
 
@@ -103,16 +104,20 @@ def hold_throttle(store: Store, task: Task) -> None:
 def begin_attempt(store: Store, task: Task) -> None:
     """Prepare the record of a workflow for the attempt that a claim has just started."""
     record = start(store, task)
-    record.next_number = 0
+    record.next_number = 0  # Each attempt numbers its writes from 0.
     record.waiting_for = None
     record.is_cancellation_new = False
-    # Only this attempt may continue the cached function. After it, that function would be out of date.
+    # A peer may have kept the suspended function in memory. Only this attempt may continue it instead of replaying the
+    # journal, because it is out of date afterwards.
     record.resumed_fence = record.cached_fence
     journals.uncache(store, record)
 
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
-    """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions."""
+    """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions.
+
+    `status.seen` is the number of journal entries that the attempt has processed.
+    """
     if status.seen >= record.seen:  # An attempt that is still replaying knows less than an earlier one has reported.
         record.seen = min(status.seen, record.length)
         record.progress = status.progress or record.progress
@@ -136,7 +141,10 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
 
 
 def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict[str, Publication]) -> None:
-    """Store published values. Those that have changed receive the workflow's next version."""
+    """Store published values. Those that have changed receive the workflow's next version.
+
+    A value's `moment` is the point in the workflow's execution at which the code set it.
+    """
     store.tasks.touch(task.id)
     runtime = runtime_of(task)
     values = dict(runtime.published or {})
@@ -195,8 +203,11 @@ def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
 
 
 def suspend(store: Store, task: Task, outcome: Suspend) -> None:
-    """End the attempt of a workflow that waits for an event or a timer, or that needs an operator."""
-    if outcome.hold in RETRIED_HOLDS:
+    """End the attempt of a workflow that waits for an event or a timer, or that needs an operator.
+
+    If the peer keeps the function in memory (`is_cached`), record where, so that the next attempt needs no replay.
+    """
+    if outcome.hold in RETRIED_HOLDS:  # A deploy may resolve these, so the workflow is tried again before it is held.
         stall(store, task, outcome.hold, outcome.reason)
         return
     record = start(store, task)
@@ -274,7 +285,7 @@ def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
         task.state = State.HELD
     transitions.end_attempt(store, task, "suspended", reason)
     is_first_stall = waited_ms == 0
-    if is_first_stall or task.state is State.HELD:
+    if is_first_stall or task.state is State.HELD:  # The attempts in between tell the parent nothing new.
         _wake_parent(store, task)
 
 
@@ -282,7 +293,7 @@ def _wake_parent(store: Store, child: Task) -> None:
     """Replay the workflow that waits for a stalled child. The same deploy has probably made it diverge too."""
     record = journals.find_caller(store, child)
     if record is None or record.hold or record.waiting_for is None:
-        return
+        return  # There is no caller, or it is already stalled, held or running.
     parent = store.tasks.records[record.task]
     if parent.state in (State.BLOCKED, State.SCHEDULED):
         journals.uncache(store, record)  # Only a replay can reveal the divergence.
@@ -307,10 +318,12 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     """Give a workflow new arguments and a new journal, and make it ready. Its unread signals and children stay."""
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
-    # Unlike the highest counts, these do not include what the workflow had read only before a retry.
+    # The record has the highest counts of any attempt. A signal that was read only before a retry must stay unread for
+    # the new journal, so this attempt's own counts decide which signals are carried over.
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
     record.restarts += 1
+    # The published values stay visible, and count as set before the start of the new journal.
     if record.published_moments:
         record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
     record.earlier_children = record.all_children
@@ -354,19 +367,22 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
 
 
 def request_cancellation(store: Store, task: Task, reason: str, error: TaskError | None = None) -> bool:
-    """Ask a started workflow to clean up and end, with `error` if that is given. Return False for any other task."""
+    """Ask a started workflow to clean up and end, with `error` if that is given. Return False for any other task.
+
+    On False, the caller must end the task itself.
+    """
     record = journals.find_open(store, task.id)
     # A restart clears the version, although the workflow has started.
     if record is None or not (record.version or record.restarts) or task.runtime is None:
         return False
     if record.cancellation is not None:
-        return True
+        return True  # It is already cleaning up.
     if task.key_turn or queue_key_of(task) is not None:
         return False  # A retry that still waits for its key or throttle has done nothing since the workflow failed.
     store.tasks.touch(task.id)
     with store.timers.edit_limits(task) as runtime:
         runtime.is_cancelling = True
-        runtime.limits = runtime.limits.without_total_timeout()
+        runtime.limits = runtime.limits.without_total_timeout()  # The timeout must not interrupt the cleanup.
     journals.announce(store, record, CancelRequested(reason[:TEXT_MAX]))
     record.cancellation = reason[:TEXT_MAX]
     record.cancellation_error = error

@@ -43,6 +43,7 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
     if key:  # This is an update, which its caller may repeat until it has the reply.
         if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
             return
+        # An older outcome is only in the history, so the proposer's search of it must be recent.
         store.check_lookup(command.lookup_index)
     task = transitions.live_task(store, command.task)
     record = journals.find_open(store, task.id)
@@ -72,8 +73,10 @@ def check_start_signals(store: Store, signals: list[tuple[NewTask, TaskId]]) -> 
 
 def _check_batch_fits(store: Store, requests: list[NewTask], receiver: TaskId) -> None:
     """Reject a batch whose last signal would find the journal full."""
+    # A journal accepts a signal unless it is already full, so only the signals before the last one count.
     earlier_sizes = [len(encode(request)) for request in requests[:-1]]
     if len(earlier_sizes) >= store.bounds.journal_entries or sum(earlier_sizes) >= store.bounds.journal_bytes:
+        # Not even an empty journal could take the batch, so sending it again later would not help.
         raise Rejection("quota_burst.signals", field="tasks", count=len(requests))
     record = journals.find_open(store, receiver)
     if record is not None and journals.used_fraction(store, record, with_signals=True, added=earlier_sizes) >= 1:
@@ -85,13 +88,15 @@ def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int
     signal = request.signal
     options = request.options
     assert signal is not None
+    # The unique key is what identifies the receiver. Debouncing and dependencies are not supported with a signal.
     if options is None or not options.unique_key or options.debounce_ms or request.after:
         raise Rejection("malformed.signal", field="signal")
     known = updates.find_recent(store, receiver, request.key) if signal.is_update else None
     if updates.is_repeated(known, signal.name, signal.value):
-        return 0
+        return 0  # A repeated update is not delivered again.
     record = journals.find_open(store, receiver)
     declared = store.declaration_of(request.handler)
+    # A handler that no peer has declared yet may turn out to be a workflow.
     if record is None and declared is not None and not declared.is_workflow:
         raise Rejection("not_a_workflow", task=receiver, handler=request.handler)
     if record is not None and is_full(store, record, is_awaited=signal.name in record.awaited):
@@ -107,7 +112,7 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
     assert request.options is not None
     if signal.is_update:
         if updates.find_recent(store, task.id, request.key) is not None:
-            return
+            return  # The caller has repeated an update that the workflow already has.
         update = updates.create(store, task, request.key, signal.name, signal.value, submission=request.digest)
     # A fixed deadline or expiry time may have ended this run, and would then end the next one at once.
     options = replace(request.options, expires_at_ms=0)

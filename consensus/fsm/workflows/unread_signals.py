@@ -168,7 +168,10 @@ def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list
 
 
 def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
-    """Settle the updates of a workflow that ends in `state`, and pass its unread signals with start to the next run."""
+    """Settle the updates of a workflow that ends in `state`, and pass its unread signals with start to the next run.
+
+    Return the signals that the caller must still deliver if the next run already has a journal, and otherwise None.
+    """
     store.workflows.journals.touch(task.id)
     runtime = runtime_of(task)
     has_updates = task.id in store.workflows.update_index.pending
@@ -198,7 +201,7 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     else:
         runtime.summary = replace(runtime.summary, dropped_signals=len(dropped))
     if _has_noticed_any(found, [*passed, *refused]):
-        runtime.note_obstacle("signal_withdrawn")
+        runtime.note_obstacle("signal_withdrawn")  # A retry's replay could take another path without them.
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", str(state))
     for signal in refused.values():
@@ -274,7 +277,8 @@ def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord
 def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handover | None:
     """Take the dropped signals from a run that is being retried, if it must wait for another run with its unique key.
 
-    That run may wait for these very signals, or may never end.
+    That run may wait for these very signals, or may never end. Return the signals for the caller to deliver to it, or
+    None if they stay.
     """
     receiver = find_receiver(store, task, task.id)
     if receiver is None:
@@ -282,7 +286,7 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handov
     found = read_signals(store, record)
     dropped = {position: signal for position, signal in found.unread.items() if signal.start}
     if _has_noticed_any(found, dropped):
-        return None
+        return None  # The retry's replay needs them to take the same path.
     _withdraw(store, record, found, SignalsWithdrawn(tuple(dropped), receiver))
     signals = [replace(signal, backlog_number=0) for signal in dropped.values()]
     return Handover(journals.open_journal(store, store.tasks.records[receiver]), signals)
