@@ -238,7 +238,7 @@ class Raised(_Event, frozen=True, tag="raised"):
 
 
 class Retried(_Event, frozen=True, tag="retried"):
-    """The ended workflow was retried. This voids its cancellation, and rewinds it as its `Raised` entry says."""
+    """The ended workflow was retried. This removes its cancellation, and rewinds it as its `Raised` entry says."""
 
 
 Record = Called | Ended | CallCancelled | Patched | Tick | SignalSkipped | Observed | Replied | Raised | TimedOut

@@ -35,7 +35,11 @@ MAX_RECENT_KEYS = 8
 
 
 def arrive(store: Store, command: Arrive) -> Done:
-    """Record a participant's arrival at a barrier, starting a new generation (round) if necessary."""
+    """Record a participant's arrival at a barrier, starting a new generation (round) if necessary.
+
+    A party that has already arrived in that generation takes over its arrival. The result has the generation's number
+    and state.
+    """
     if command.lease:
         store.leases.check_alive(command.lease)
     known = _find_arrival(store, command)
@@ -50,7 +54,7 @@ def arrive(store: Store, command: Arrive) -> Done:
         # A barrier for one use stays passed, so that late parties go through.
         return result_of(current)
     _shorten_timeout(store, current, command.timeout_ms)
-    if known is not None and known.generation == current.number:
+    if known is not None and known.generation == current.number:  # A restarted party must not count twice.
         _rejoin(store, current, known, command)
     else:
         _add_arrival(store, current, known, command.key, command)
@@ -116,7 +120,7 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
     known.keys = [*known.keys, command.key][-MAX_RECENT_KEYS:]
     if known.is_lost:
         known.is_lost = False
-        _count(store, generation, 1, lost=-1)
+        _adjust_parties(store, generation, 1, lost=-1)
 
 
 def _move_to_lease(store: Store, arrival: BarrierArrival, lease: str) -> None:
@@ -140,10 +144,10 @@ def _add_arrival(
     store.barriers.arrivals.put(
         record_from(party, BarrierArrival, number=number, keys=keys, generation=generation.number, since=now)
     )
-    _count(store, generation, 1)
+    _adjust_parties(store, generation, 1)
 
 
-def _count(store: Store, generation: BarrierGeneration, present: int, lost: int = 0) -> None:
+def _adjust_parties(store: Store, generation: BarrierGeneration, present: int, lost: int = 0) -> None:
     """Change the numbers of present and lost parties, and let the barrier pass if it awaits no others."""
     store.barriers.generations.touch(generation.number)
     generation.present += present
@@ -155,6 +159,7 @@ def _count(store: Store, generation: BarrierGeneration, present: int, lost: int 
 def depart(store: Store, command: Depart) -> Done:
     """Leave a double barrier, or withdraw from a barrier that is still waiting for parties."""
     known = _find_arrival(store, command)
+    # A repeated request gets its earlier answer.
     if known is not None and command.key in known.keys:
         return _replay_result(store, known, command.key)
     if known is None or known.is_lost:
@@ -167,7 +172,7 @@ def depart(store: Store, command: Depart) -> Done:
 
     # The party's arrival is in the entry phase of a double barrier or, after an earlier departure, in its exit phase.
     leaving = generations.get(joined.exit_generation or joined.number)
-    if leaving is None or not leaving.entry_generation:
+    if leaving is None or not leaving.entry_generation:  # There is no exit phase to join.
         raise Rejection("not_inside", field="party", party=command.party, name=command.name)
     if leaving.state == "open" and known.generation != leaving.number:
         _shorten_timeout(store, leaving, command.timeout_ms)
@@ -193,6 +198,7 @@ def _end(store: Store, generation: BarrierGeneration, state: GenerationState, de
     """End a generation for all its parties. If they have entered a double barrier, start its exit phase."""
     is_entry = generation.style == "double" and not generation.entry_generation
     opens_exit = state == "passed" and is_entry and generation.present > 0
+    # An `until` of 0 would mean that there is no timer.
     retained_until = max(1, store.now.elapsed + generation.retention_ms)
     with store.barriers.generations.edit(generation):
         generation.state = state
@@ -220,6 +226,7 @@ def force_end(store: Store, command: ResolveBarrier) -> Done:
     if current is None:
         raise Rejection("not_found.barrier", field="name", name=command.name)
     ended = coded("barrier.ended_by", principal=command.principal) if command.principal else coded("barrier.ended")
+    # A one-shot barrier stays current after it has passed. Clearing it lets its name be used again.
     state: GenerationState = command.outcome if current.state == "open" else "cleared"
     _end(store, current, state, ended.because(command.reason))
     return Done([str(current.number)])
@@ -237,16 +244,16 @@ def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool =
     if was_waiting and generation.on_death == "shrink":
         _move_to_lease(store, arrival, "")  # The record is kept, so that the party can rejoin.
         arrival.is_lost = True
-        _count(store, generation, present=-1, lost=1)
+        _adjust_parties(store, generation, present=-1, lost=1)
         return
     _drop_arrival(store, arrival)
-    if current is None:
+    if current is None:  # No generation is in progress, so nobody waits for the party.
         return
     was_inside = current.entry_generation == generation.number  # It has entered a double barrier, and has not left.
     if not (was_waiting or was_inside):
         return
     if current.on_death != "break":
-        _count(store, current, present=0, lost=1)
+        _adjust_parties(store, current, present=0, lost=1)
     elif has_withdrawn:
         _end(store, current, "broken", coded("barrier.party_withdrew", party=arrival.party))
     else:
@@ -254,7 +261,10 @@ def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool =
 
 
 def on_timer(store: Store, generation: BarrierGeneration) -> None:
-    """Time out a waiting barrier, or delete one of the records of a barrier that is past its retention."""
+    """Time out a waiting barrier, or delete one of the records of a barrier that is past its retention.
+
+    The arrivals go first, one per call, so that the work of each step is bounded.
+    """
     if generation.state == "open":
         detail = coded("barrier.timed_out", present=generation.present, parties=generation.parties)
         _end(store, generation, "timed_out", detail)
@@ -272,7 +282,10 @@ def _drop_arrival(store: Store, arrival: BarrierArrival) -> None:
 
 
 def _drop_if_unused(store: Store, generation: BarrierGeneration) -> None:
-    """Delete the record of a finished barrier generation (round) once no party can still ask for its outcome."""
+    """Delete the record of a finished barrier generation (round) once no party can still ask for its outcome.
+
+    The exit phase of a double barrier is kept while its entry phase exists, because departing parties look it up.
+    """
     is_needed = generation.is_current or generation.number in store.barriers.index.members
     if not is_needed and generation.entry_generation not in store.barriers.generations.records:
         store.barriers.generations.drop(generation.number)

@@ -49,7 +49,10 @@ BREAK_RETENTION_MS = 7 * 24 * 3600 * 1000
 
 
 def acquire(store: Store, command: Acquire) -> Done:
-    """Grant the requested locks if they are free, and otherwise add the request to the wait queue."""
+    """Grant the requested locks if they are free, and otherwise add the request to the wait queue.
+
+    If the owner already holds or waits for the first lock, the request is a retry or a reentrant acquisition.
+    """
     store.leases.check_alive(command.lease)
     name = command.names[0]
     now = store.now
@@ -57,6 +60,7 @@ def acquire(store: Store, command: Acquire) -> Done:
         return _reacquire(store, command, known)
     # The priority is inherited before validation, so that deadlock detection sees the actual queue position.
     inherited = inherited_priority(store, (command.lease, command.owner))
+    # In a token ring, `priority` is the position of the member, which must not change.
     if inherited > command.priority and command.kind != RING:
         command = replace(command, priority=inherited)
     _validate(store, command)
@@ -82,13 +86,14 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
     """Handle a request from an owner that already holds or waits for the lock: a retry or a reentrant acquire."""
     if ticket.is_revoked:
         raise Rejection("not_held.revoked", field="owner", kind=ticket.kind, name=ticket.name)
-    if command.key in ticket.keys:
+    if command.key in ticket.keys:  # This is a retry. Only the first request is stored and can be compared.
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
             raise Rejection("key_reused", field="Idempotency-Key")
         return result_of(store, ticket)
     # Only a single lock that is already held, without a hold limit, can be acquired again.
     if not ticket.fence or ticket.hold_ms or ticket.first in store.locks.index.by_request or len(command.names) > 1:
         raise Rejection("request_pending", field="owner", owner=command.owner or command.lease, name=ticket.name)
+    # A share of 0 means exclusive use, which covers any request. A reader cannot become a writer.
     if command.share != ticket.share and ticket.share:
         raise Rejection("cannot_upgrade", field="shared", name=ticket.name)
     if len(ticket.keys) >= MAX_REENTRANCY:
@@ -142,6 +147,7 @@ def _validate_name(store: Store, command: Acquire, address: Address) -> None:
     kind, _, name = address
     if len(command.names) > 1 and _find_ticket(store, command, name) is not None:
         raise Rejection("already_held", field="names", name=name)
+    # The first request for an unused name sets the number of permits, and later ones must agree.
     limit = store.locks.primitives.records[address].limit if store.locks.index.is_in_use(address) else command.limit
     if limit != command.limit:
         raise Rejection("limit_mismatch", field="limit", kind=kind, name=name, actual=limit, requested=command.limit)
@@ -150,6 +156,7 @@ def _validate_name(store: Store, command: Acquire, address: Address) -> None:
     if not command.wait_ms and not is_free_for(store, address, command.share, command.priority):
         if holders := [_holder_name(store, ticket) for ticket in holders_of(store, address, 3)]:
             raise Rejection("held", kind=kind, name=name, holders=", ".join(holders))
+        # Nobody holds the lock, but it is not free yet, as in the delay after a holder has lost its lease.
         raise Rejection("held.delayed", kind=kind, name=name)
     if len(store.locks.index.waiters.get(address, ())) >= MAX_WAITING:
         raise Rejection("too_many_waiting", name=name, limit=MAX_WAITING)
@@ -210,7 +217,10 @@ def proclaim(store: Store, command: Proclaim) -> None:
 
 
 def force_release(store: Store, command: ForceRelease) -> Done:
-    """Revoke a lock from its holders, and return the invalidated fencing tokens."""
+    """Revoke a lock from its holders, and return the invalidated fencing tokens.
+
+    A holder keeps others out until it releases the lock or its lease ends, unless the command `is_immediate`.
+    """
     address = (command.kind, command.namespace, command.name)
     now = store.now
     holders = [ticket for ticket in holders_of(store, address) if command.fence in (0, ticket.fence)][:MAX_REVOKED]
@@ -235,6 +245,7 @@ def _revoke(store: Store, ticket: LockTicket) -> None:
     """Tell a holder to give up its lock. The lock stays taken until it has, or until its lease ends."""
     with store.locks.tickets.edit(ticket):
         ticket.is_revoked = True
+    # Only a client session is notified in this way. The lease of an attempt has no session record.
     if ticket.lease in store.leases.client_sessions.records:
         store.output.changed_clients.append(ticket.lease)
 

@@ -24,7 +24,10 @@ MAX_CLIENT_SESSIONS = 100_000
 
 
 def open_session(store: Store, command: OpenClientSession) -> None:
-    """Open a client session, or renew a live one. The ID of an ended session cannot be used until it is deleted."""
+    """Open a client session, or renew a live one. The ID of an ended session cannot be used until it is deleted.
+
+    A session from before a recovery or restore of the cluster counts as expired.
+    """
     session = store.leases.client_sessions.records.get(command.id)
     if session is not None and (session.state != "live" or _predates_recovery(store, session)):
         state = "expired" if session.state == "live" else session.state
@@ -50,7 +53,7 @@ def renew_sessions(store: Store, command: RenewClientSessions) -> None:
 
 
 def _renew(store: Store, session: ClientSession) -> None:
-    """Give a session its full TTL again. An expiry that the leader has decided earlier is now void."""
+    """Give a session its full TTL again. The new `opened_index` makes `expire` ignore an earlier decision."""
     store.leases.client_sessions.touch(session.id)
     session.opened_index = store.now.index
     session.opened_elapsed = store.now.elapsed
@@ -82,7 +85,10 @@ def close_session(store: Store, command: CloseClientSession) -> None:
 
 
 def expire(store: Store, expiry: Expiry) -> None:
-    """Apply what the leader's timers have decided about client sessions and revoked locks."""
+    """Apply what the leader's timers have decided about client sessions and revoked locks.
+
+    A session that has missed keepalives but has not expired is marked as silent, with the rest of its TTL.
+    """
     for reference in expiry.clients:
         if (session := _find_unchanged(store, reference)) is not None:
             _end(store, session, "expired")
@@ -120,7 +126,7 @@ def release_attempt_locks(store: Store, lease: str) -> None:
         ticket = store.locks.tickets.records.get(number)
         if ticket is not None:
             remove_ticket(store, ticket, "released")
-        elif number in store.barriers.arrivals.records:
+        elif number in store.barriers.arrivals.records:  # Otherwise, it was removed with another lock of its request.
             store.leases.orphan_request(number)
 
 

@@ -76,7 +76,7 @@ def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
     decision = decide_vote(vote.rule, vote.quorum, tally, is_over=is_over)
     if decision is None:
         return
-    if decision == "undecided":
+    if decision == "undecided":  # The vote has ended without its quorum. None above means that it stays open.
         detail = coded(
             "vote.tally_below_quorum",
             yes=tally.yes,

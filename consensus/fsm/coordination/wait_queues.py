@@ -30,7 +30,10 @@ A ring uses the `priority` field for each member's position, so priority inherit
 
 
 def next_grantable(store: Store, address: Address) -> LockTicket | None:
-    """Return the waiter that can be granted the lock now, or None."""
+    """Return the waiter that can be granted the lock now, or None.
+
+    Nobody can while `delayed_until` is set, because a holder that has lost its lease may still be using the lock.
+    """
     waiters = store.locks.index.waiters.get(address)
     if waiters is None or (primitive := store.locks.primitives.records[address]).delayed_until:
         return None
@@ -48,11 +51,12 @@ def is_free_for(store: Store, address: Address, share: int, priority: int) -> bo
     primitive = store.locks.primitives.records.get(address)
     if primitive is None:
         return True
-    if primitive.delayed_until:
+    if primitive.delayed_until:  # A holder that has lost its lease may still be using the lock.
         return False
     if not store.locks.index.is_in_use(address):
         return True  # The request may set another number of permits.
     waiters = store.locks.index.waiters.get(address)
+    # A request overtakes waiters only with a higher priority. In a ring, that field is a position instead.
     is_first = waiters is None or (primitive.kind != RING and priority > _highest_priority(waiters))
     return is_first and _fits(store, primitive, share)
 
@@ -106,7 +110,7 @@ def enqueue(store: Store, ticket: LockTicket) -> None:
         grant(store, ticket)
     else:
         refresh(store, ticket.address)
-        if ticket.kind != RING:
+        if ticket.kind != RING:  # In a ring, `priority` is the position of the member.
             propagate_priority(store, ticket)
 
 
@@ -117,7 +121,7 @@ def grant(store: Store, ticket: LockTicket) -> None:
         ticket.fence = store.now.fence
         if ticket.hold_ms:
             ticket.until = store.now.elapsed + ticket.hold_ms
-    if ticket.kind == RING:
+    if ticket.kind == RING:  # The next turn is counted from this member, whose `priority` is its position.
         store.locks.primitives.touch(ticket.address)
         store.locks.primitives.records[ticket.address].ring_position = ticket.priority
     refresh(store, ticket.address)
@@ -134,7 +138,10 @@ def grant_next(store: Store, primitive: Primitive) -> None:
 
 
 def _acquire_next(store: Store, ticket: LockTicket) -> None:
-    """Request the next lock of a multi-lock request while keeping those already granted."""
+    """Request the next lock of a multi-lock request while keeping those already granted.
+
+    If that would duplicate another request of the owner or cause a deadlock, the whole request is removed.
+    """
     name = ticket.remaining[0]
     remaining = ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
@@ -188,6 +195,7 @@ def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> 
     """Delete one ticket and emit its event, without regard to the other locks of its request."""
     store.locks.tickets.drop(ticket.number)
     primitive = store.locks.primitives.records[ticket.address]
+    # Watchers must learn that an operator has forced this release, and why.
     if ticket.is_revoked and kind == "released":
         kind = "broken"
         detail = "" if primitive.broken is None else primitive.broken.reason
@@ -231,6 +239,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
         return [wait_at(ticket.address) for ticket in tickets if not ticket.fence]
 
     def wait_at(other: Address) -> WaitEdge[Party]:
+        """Describe a wait for a lock, but hide its name if it is in another namespace."""
         wait = _wait_at(store, other)
         if other[1] != address[1]:
             return wait._replace(resource="")
@@ -255,6 +264,7 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
     """Pass a waiter's priority on to the lock holders that block it (priority inheritance).
 
     If those holders are themselves waiting for other locks, they move ahead in those wait queues.
+    A ticket without a `fence` is waiting. Rings are skipped, because their `priority` is a position.
     """
     boosted = [ticket]
     left = MAX_INHERITANCE_VISITS
@@ -273,7 +283,10 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
 
 
 def inherited_priority(store: Store, party: Party) -> int:
-    """Return the highest priority among the waiters for locks that `party` holds."""
+    """Return the highest priority among the waiters for locks that `party` holds.
+
+    The result is `MIN_PRIORITY` if there are none. Rings are skipped, because their `priority` is a position.
+    """
     highest = MIN_PRIORITY
     for number in store.locks.index.parties.get(party, ())[:MAX_INHERITANCE_VISITS]:
         ticket = store.locks.tickets.records[number]

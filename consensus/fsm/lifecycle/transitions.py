@@ -159,7 +159,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     """Start a new attempt of a ready task on a peer, with a new fencing token."""
     now = store.now
     store.tasks.touch(task.id)
-    if store.ready.active > 1:
+    if store.ready.active_queues > 1:
         store.ready.charge(task)  # Several queues compete, so the start counts against this one's fair share.
     if task.options is not None:
         store.throttle_index.start(task, now.elapsed)

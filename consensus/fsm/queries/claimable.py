@@ -138,6 +138,7 @@ class ClaimableTasks:
             statuses[task_class].code = self._begin_code_checks(task_class)
         for task_class in self._list_classes_in(store.changes.obstacles):
             self._evaluate(task_class)
+        # The leader announces the commit at once if a changed pool still has claimable tasks.
         self.has_news |= not self._changed_pools.isdisjoint(self.counts)
         self._forget_changes()
 
@@ -159,7 +160,7 @@ class ClaimableTasks:
             self._count(task_class, self._statuses[task_class])
 
     def pools_of(self, task: Task) -> Iterable[Pool]:
-        """Return the pools for which an unfinished task is counted."""
+        """Return the pools that can claim an unfinished task. It has none unless it is in the ready queue."""
         task_class = self._store.ready.find_class(task) if task.state is READY else None
         if task_class is None:
             return ()
@@ -184,7 +185,10 @@ class ClaimableTasks:
         return not store.pauses.records.keys().isdisjoint(scopes)
 
     def is_awaited(self, running: Task) -> bool:
-        """Return whether the end of an attempt can make other ready tasks claimable."""
+        """Return whether the end of an attempt can make other ready tasks claimable.
+
+        It can if the attempt holds a throttle, uses a quota or resources for which tasks wait, or probes a breaker.
+        """
         if running.throttle is not None or ("namespace", running.namespace) in self._awaited:
             return True
         if running.options is not None and running.options.requires and RESOURCES_SCOPE in self._awaited:
@@ -199,7 +203,7 @@ class ClaimableTasks:
         return {task_class: None for scope in scopes for task_class in self._by_scope.get(scope, ())}
 
     def _resize(self, task_class: SchedulingClass) -> None:
-        """Update a class that has gained or lost tasks."""
+        """Update a class that has gained or lost tasks. A new class is evaluated, and an empty one is forgotten."""
         status = self._statuses.get(task_class)
         if status is None:
             self._evaluate(task_class)
@@ -208,7 +212,7 @@ class ClaimableTasks:
         if not task_class.keys.head:
             self._set_obstacles(task_class, status, (), frozenset(), ())
             del self._statuses[task_class]
-        elif status.code is None and task_class.had_journals:
+        elif status.code is None and task_class.may_be_pinned:  # A started workflow needs its own version.
             status.code = self._begin_code_checks(task_class)
         self._count(task_class, status)
 
@@ -216,11 +220,14 @@ class ClaimableTasks:
         """Return new checks for a class whose tasks may need different code, or None if all need the same."""
         store = self._store
         handler = task_class.handler
-        can_differ = task_class.had_journals or handler_rollout(store, handler) or self._router.is_mixed(handler)
+        can_differ = task_class.may_be_pinned or handler_rollout(store, handler) or self._router.is_mixed(handler)
         return CodeChecks(task_class.keys.head[0]) if can_differ else None
 
     def _evaluate(self, task_class: SchedulingClass) -> None:
-        """Find the peers on which the tasks of a class can start."""
+        """Find and store the peers on which the tasks of a class can start, and update the counts.
+
+        The tasks of a class have the same obstacles, so the first one stands for all.
+        """
         store = self._store
         handler = task_class.handler
         status = self._statuses.get(task_class)
@@ -258,6 +265,7 @@ class ClaimableTasks:
         # Only the scopes that the class has begun or ceased to await change the counts.
         for scope in awaited ^ status.awaited:
             self._awaited.adjust(scope, 1 if scope in awaited else -1)
+            # Peers must learn at once that tasks have begun to wait for their attempts.
             self.has_news |= scope in awaited
         if scopes != status.scopes:
             for scope in status.scopes:
@@ -284,6 +292,7 @@ class ClaimableTasks:
             self._changed_pools.update(status.counts, counts)
             status.counts = counts
         self.candidates.include(task_class, bool(counts) or RESOURCES_SCOPE in status.awaited)
+        # Checking code is pointless while no peer could start the tasks anyway.
         if code is not None and status.pools and not code.is_complete:
             self.unchecked[task_class] = code
         else:

@@ -91,6 +91,7 @@ def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) ->
     """Return why no peer can start a ready task, or "" if one can."""
     reason = blocking_reason(store, task, None)
     route = router.route(task)
+    # A route lists the peers that accept the arguments. It does not affect obstacles such as a pause.
     if route is None or reason not in ("", NO_SUITABLE_PEER, NO_FREE_PEER):
         return reason
     # Only some peers accept the task's arguments, so only their capacity counts.
@@ -99,7 +100,7 @@ def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) ->
 
 def _ahead(store: Store, task: Task) -> int:
     """Count the tasks ahead of a ready one in the queue in which it waits, if it is in any."""
-    if task.key_turn or store.awaits_stop(task):
+    if task.key_turn or store.awaits_stop(task):  # It waits for its unique key, schedule or a stopping attempt.
         return 0
     if store.throttle_index.is_waiting(task):
         return store.throttle_index.ahead_of(task)
@@ -110,6 +111,7 @@ def _eligibility_on(store: Store, router: ArgumentRouter, task: Task, session: P
     """Return the first reason why a peer cannot start a task now, if there is one."""
     if task.current_handler not in session.info.handlers:
         return PeerEligibility(session.peer, NO_HANDLER, (f"handler {task.current_handler}",))
+    # A route lists the peers that accept the arguments. It is None if the arguments do not restrict the peers.
     route = router.route(task)
     if route is not None and session.peer in route:
         reason = class_blocking_reason(store, task, session)  # The route has already settled the version.

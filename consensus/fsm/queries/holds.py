@@ -68,6 +68,7 @@ class HoldQueries:
     def _search(self, ancestor: TaskId, root: TaskId, is_readable: IsReadable, limit: int) -> Iterator[Task]:
         """Yield the held tasks for which the workflow `ancestor` waits, among the first `limit` that have `root`."""
         store = self._store
+        # Only a workflow, or an ended one whose children have not stopped, waits for other tasks.
         if ancestor not in store.workflows.journals.records and ancestor not in store.workflows.abandoned.records:
             return
         awaited: dict[TaskId, set[TaskId]] = {}
@@ -86,7 +87,7 @@ class HoldQueries:
             if parent not in awaited:
                 records = (store.workflows.journals.records.get(parent), store.workflows.abandoned.records.get(parent))
                 awaited[parent] = {child for record in records if record is not None for child in record.children}
-            if task not in awaited[parent]:
+            if task not in awaited[parent]:  # The parent has submitted the task, but does not wait for it.
                 return
             yield parent
             task = parent

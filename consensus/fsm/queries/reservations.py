@@ -48,8 +48,8 @@ def assignment_candidates(
     by_seq = store.by_seq
     starved: set[int] = set()
 
-    # Given the keys of one scheduling class, return those to consider, or None to skip the class.
     def select(keys: SortedInts) -> Iterable[int] | None:
+        """Return the keys of one class to consider: those that can run, the first if it is starved, or None."""
         first = keys.head[0]
         task = by_seq[first & SEQ_MASK]
         reason = class_blocking_reason(store, task, session)
@@ -89,6 +89,7 @@ def reserving_peer(store: Store, router: ArgumentRouter, task: Task, elapsed: in
             return ""
         if reason == NO_FREE_PEER:
             suitable.append(session.peer)
+    # The affinity depends only on the task and the peer, so all peers choose the same one.
     return by_affinity(task.id, suitable)[0] if suitable else ""
 
 

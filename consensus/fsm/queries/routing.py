@@ -56,6 +56,7 @@ class ArgumentRouter:
         if record is None or record.declared is None:
             return False
         latest = record.declared
+        # `signatures` lists the versions whose signature differs, and a rollout can select one of them.
         if latest.signatures and handler in self._store.rollouts.records:
             return True
         return bool(record.differing) and any(
@@ -109,6 +110,7 @@ class ArgumentRouter:
         sessions = store.sessions.records
         if route is not None:
             return {peer: sessions[peer] for peer in route}
+        # Only a rollout or a started workflow requires a particular version.
         if task.current_handler not in store.rollouts.records and task.id not in store.workflows.journals.records:
             return sessions
         if pinned := pinned_version(store, task):  # It is the same for all peers.
@@ -142,7 +144,7 @@ class ArgumentRouter:
                 if budget <= 0 and has_found:
                     return  # Later tasks must not overtake the unchecked ones while the peer has other work.
                 if budget <= 0:
-                    continue
+                    continue  # The peer has no work yet, so look for some in the next part.
                 budget -= CHECK_OVERHEAD_BYTES + len(task.current_args)
             route = self._cached_route(task)
             is_runnable = has_version(store, session, task) if route is None else session.peer in route
@@ -186,7 +188,10 @@ class ArgumentRouter:
         return [sessions[peer] for peer in sorted(sessions) if handler in sessions[peer].info.handlers]
 
     def _compute_route(self, record: HandlerRecord, task: Task) -> Route | None:
-        """Return the peers that accept a task's arguments, or None if no known code does."""
+        """Return the peers that accept a task's arguments, or None if no known code does.
+
+        An empty route means that only the latest declared code does, and that no live peer can run it.
+        """
         store = self._store
         args = task.current_args
         serving = self._serving(record.name)

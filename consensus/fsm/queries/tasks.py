@@ -49,6 +49,7 @@ class QueueQueries:
         """Return the first `limit` queues that sort after `after`, in one namespace or in all.
 
         Idle queues come from a cache, so peers can disagree about them.
+        A queue is listed if it has unfinished tasks, a weight or a pause, or has recently had ready tasks.
         """
         store = self._store
         found = {*store.ready.cached_queues(), *(address for address, _, _ in queue_counts(store))}
@@ -229,6 +230,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         ended_ms = wall_ms_of(task.ended_stamp)
         parent, root = (None, None) if task.lineage is None else task.lineage.visible_in(self.lineage_scope)
         role = "" if task.runtime is None else task.runtime.workflow_role
+        # A list of workflows omits plain tasks, and also child workflows unless the filter looks for one.
         if self.workflows and (not role or (role == "child" and self.omits_child_workflows)):
             return False
         return (

@@ -60,7 +60,10 @@ class WorkflowQueries:
         return () if record is None else record.failed_dependencies
 
     def read(self, task: TaskId, start: int = 0, limit_bytes: int = PAGE_BYTES) -> JournalPage:
-        """Return about `limit_bytes` of a journal, from position `start`. A missing journal is empty."""
+        """Return about `limit_bytes` of a journal, from position `start`. A missing journal is empty.
+
+        If the entries cannot be decoded, the page has none and describes the `problem`.
+        """
         store = self._store
         record = self.get(task) or WorkflowRecord(task)
         is_full = journals.used_fraction(store, record) >= 1
@@ -79,7 +82,7 @@ class WorkflowQueries:
     def wakeable(self, task: TaskId) -> Task | None:
         """Return a workflow if a new journal entry would wake it, either at once or when its attempt suspends."""
         record = journals.find_open(self._store, task)
-        if record is None or record.hold:
+        if record is None or record.hold:  # A held workflow waits for an operator.
             return None
         workflow = self._store.tasks.records[task]
         return workflow if is_waiting(workflow, record) or workflow.state is State.RUNNING else None

@@ -45,7 +45,7 @@ def admit(store: Store, new: NewTask) -> Task:
 def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     """Apply a result from a minority partition to an unfinished task in any state."""
     outcome = outcome_of(offline_result)
-    if outcome is None:
+    if outcome is None:  # `reconcile` has already rejected such a malformed result.
         return
     if task.state is RUNNING and offline_result.fence == task.fence and offline_result.attempts == 1:
         # The attempt started before the network partition, and its fencing token is still valid.
@@ -54,7 +54,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     _begin(store, task, offline_result)
     try:
         failure = effects.commit(store, task, _staged_in(offline_result))
-    except Rejection as rejection:
+    except Rejection as rejection:  # The lookup of the staged tasks is outdated, and no peer can repeat it now.
         failure = effects.error_of("submission", rejection.outcome)
     if failure is not None:
         failures.fail_by_policy(store, task, failure)
@@ -79,7 +79,7 @@ def _staged_in(offline_result: OfflineResult) -> list[effects.Operation]:
 def revive(store: Store, task: Task) -> None:
     """Move an ended task back to the unfinished tasks, so that a minority partition's result can replace its own."""
     revive_task(store, task)
-    task.state = State.HELD
+    task.state = State.HELD  # Keep the task out of the ready queue.
     store.tasks.put(task)
     store.attach(task)
     store.enter(task)
@@ -101,7 +101,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     attempts = task.started_attempts + offline_result.attempts - (1 if offline_result.fence else 0)
     task.attempt = max(task.attempt, attempts)
     task.delegated = False
-    task.failures += offline_result.attempts - 1
+    task.failures += offline_result.attempts - 1  # All attempts before the last one have failed.
     task.state = RUNNING
     task.reason = ""
     task.pending_dependencies = 0
@@ -109,6 +109,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     task.incarnation = 0
     task.fence = now.fence
     task.started_stamp = offline_result.started_stamp
+    # A stamp of 0 would mean that the attempt did not run in a minority partition.
     runtime_of(task).island_stamp = max(1, offline_result.ended_stamp)
     store.enter(task)
     transitions.adjust_running(store, task.peer, 1)

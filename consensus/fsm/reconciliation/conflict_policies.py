@@ -47,6 +47,7 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
     """Submit a task that merges two conflicting results.
 
     Its handler receives the majority's result as the keyword argument `cluster` and the minority's result as `island`.
+    If the task is gone or has no merge handler, the conflict is left to an operator.
     """
     task = current_task(store, conflict)
     options = conflict.options
@@ -73,6 +74,7 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
     )
     _submit(store, new, task)
     conflicts.set_phase(store, conflict, "merging", new.id)
+    # `_commit_merged` uses this to detect that the task has got another outcome during the merge.
     conflict.merge_base = task.end_seq
 
 
@@ -80,6 +82,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
     """Submit the compensation task that undoes what a task did in a minority partition.
 
     A `$result` reference to the original task in the compensation's arguments resolves to the minority side's result.
+    If the task declares no compensation, the conflict is left to an operator.
     """
     offline_result = conflict.offline_result
     spec = None if conflict.options is None else conflict.options.compensation
@@ -117,7 +120,11 @@ def _store_result(store: Store, result: bytes | None) -> TaskId:
 
 
 def _new_id(store: Store) -> TaskId:
-    """Return an unused ID in this shard for a task that the state machine creates itself."""
+    """Return an unused ID in this shard for a task that the state machine creates itself.
+
+    The ID is made unpredictable with the cluster's secret, once there is one. Outside the default shard, it also has
+    the shard's tag.
+    """
     store.now.reconciled += 1
     numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
     task = ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
@@ -158,7 +165,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     elif cluster.state in TERMINAL_STATES:
         _compare(store, conflict, rule, cluster)
     else:
-        conflicts.set_phase(store, conflict, "waiting", conflict.task)
+        conflicts.set_phase(store, conflict, "waiting", conflict.task)  # The policy needs the cluster's outcome.
 
 
 def _escalate(store: Store, conflict: ConflictRecord, detail: Message) -> None:
@@ -202,7 +209,10 @@ def _may_have_effects(island: ConflictSide) -> bool:
 
 
 def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
-    """Return the current record of the task whose results conflict, or None if the task has been purged."""
+    """Return the current record of the task whose results conflict, or None if the task has been purged.
+
+    A task that has left the replicated state is read from the copy in the conflict.
+    """
     if store.knows_task(conflict.task):
         return store.find_task(conflict.task)
     task = unpack_task(conflict.record) if conflict.record else None
@@ -232,7 +242,7 @@ def _replace_result(store: Store, conflict: ConflictRecord, offline_result: Offl
 
 
 def _replaceable_task(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> Task:
-    """Return the task of a conflict, unless a result from a minority partition cannot replace its outcome."""
+    """Return the task of a conflict. Raise `Rejection` if the uploaded result cannot replace its outcome."""
     task = current_task(store, conflict)
     if task is None:
         raise Rejection("impossible.purged", field="keep")
@@ -244,7 +254,10 @@ def _replaceable_task(store: Store, conflict: ConflictRecord, offline_result: Of
 
 
 def advance(store: Store, conflict: ConflictRecord) -> None:
-    """Continue resolving a conflict that was waiting for a task that has now ended."""
+    """Continue resolving a conflict that was waiting for a task that has now ended.
+
+    In the phase `waiting`, that is the conflicting task itself. Otherwise, it is a merge or compensation task.
+    """
     ended = store.find_task(conflict.awaits)
     if ended is None and conflict.phase == "waiting":
         conflicts.settle(store, conflict, "cluster", coded("conflict.purged"))
@@ -269,7 +282,10 @@ def _decide_again(store: Store, conflict: ConflictRecord, ended: Task) -> None:
 
 
 def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None:
-    """Replace a task's result with the merged result, provided that the task has not changed since the merge began."""
+    """Replace a task's result with the merged result, provided that the task has not changed since the merge began.
+
+    If the task has another outcome by now, the policy is applied again. If it is unfinished, the conflict waits for it.
+    """
     task = current_task(store, conflict)
     # If the task was purged, `_replace_result` settles the conflict and says so.
     if task is None or task.end_seq == conflict.merge_base:

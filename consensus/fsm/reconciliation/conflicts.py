@@ -52,11 +52,13 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
         is_new = offline_result.new is not None and offline_result.task not in store.history.tombstones.records
         return TaskMatch(None, None if is_new else "gone")
     if offline_result.new is not None and task.id != offline_result.task and task.digest != offline_result.new.digest:
-        return TaskMatch(task, "key_reused")
+        return TaskMatch(task, "key_reused")  # The idempotency key has led to a task with a different request.
     if task.state in TERMINAL_STATES:
         return TaskMatch(task, _cause_of(task), _is_end_of(task, offline_result))
     if task.state is State.RUNNING:
+        # With the same fencing token, the upload reports the very attempt that the cluster considers running.
         return TaskMatch(task, None if task.fence == offline_result.fence else "running")
+    # A task that waits to run its failure handler has already failed for good.
     return TaskMatch(task, "ended" if task.is_in_failure_handler else None)
 
 
@@ -111,7 +113,7 @@ def _cause_of(task: Task) -> Cause:
 def _is_end_of(task: Task, offline_result: OfflineResult) -> bool:
     """Return whether an uploaded attempt is the one with which a task has already ended."""
     runtime = task.runtime
-    if runtime is not None and runtime.island_stamp:
+    if runtime is not None and runtime.island_stamp:  # The task has ended with an uploaded attempt, at this time.
         return runtime.island_stamp == max(1, offline_result.ended_stamp) and task.peer == offline_result.peer
     # The attempt began before the partition, and its `Finish` may have committed without the peer learning of it.
     has_failed = any(isinstance(op, SetError) for op in offline_result.ops)
@@ -155,7 +157,7 @@ def create(
         offline_result=offline_result,
         record=encode(task) if task is not None and task.state in TERMINAL_STATES else b"",
         options=options,
-        phase="needs_intervention",
+        phase="needs_intervention",  # The caller then applies the policy, which can change this.
         principal="" if known is None else known.principal,
     )
     store.reconciliation.conflicts.put(conflict)
@@ -175,7 +177,10 @@ def set_phase(
 
 
 def settle(store: Store, conflict: ConflictRecord, outcome: Outcome, detail: Detail = "") -> None:
-    """Record a conflict's outcome and discard the data that was retained to resolve it."""
+    """Record a conflict's outcome and discard the data that was retained to resolve it.
+
+    The conflict itself is kept for as long as the history. Its episode closes with its last open conflict.
+    """
     with store.reconciliation.conflicts.edit(conflict):
         conflict.phase = "settled"
         conflict.awaits = NO_TASK
@@ -229,6 +234,7 @@ def open_count(store: Store) -> int:
 
 def cluster_side(task: Task) -> ConflictSide:
     """Summarize the cluster's state of a task for a conflict record."""
+    # A task whose failure handler is still running has already failed for good.
     state = State.FAILED if task.is_in_failure_handler else task.state
     ended = attempt_end_stamp(task, task.ended_stamp) if task.state in TERMINAL_STATES else 0
     return ConflictSide(state, task.peer, task.attempt, task.started_stamp, ended, task.result, task.error)

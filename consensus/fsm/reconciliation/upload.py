@@ -45,6 +45,7 @@ def reconcile(store: Store, command: Reconcile) -> Done:
     outcomes = ["duplicate"] * (len(command.results) - len(fresh))
     store.reconciliation.episodes.touch(episode.key)
     for offline_result in fresh:
+        # The first new result was checked above. A rejected command must change nothing, so this one ends early.
         if episode.uploaded > uploaded and rejection_of(_check_admissible, store, command, offline_result):
             return Done(outcomes)
         outcomes.append(_reconcile_one(store, episode, offline_result))
@@ -73,7 +74,7 @@ def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: 
     if match.is_duplicate:
         episode.known += 1
         return "duplicate"
-    if match.cause is not None:
+    if match.cause is not None:  # The result conflicts with the state of the task.
         decide(store, conflicts.create(store, episode, offline_result, match))
         return "conflict"
     if match.task is not None:
@@ -95,6 +96,7 @@ def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineR
         raise Rejection("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
     if offline_result.new is not None and not _is_foreign(store, offline_result):
         check_owned(store, (offline_result.new.namespace,))  # If the shard is not active yet, the peer retries.
+    # The uploader has searched its history for such a task, and that search must be recent enough to have found it.
     if not is_in_state(store, offline_result):
         store.check_lookup(command.lookup_index)
     for op in offline_result.ops:

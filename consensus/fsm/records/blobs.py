@@ -106,7 +106,7 @@ class BlobIndex:
         return [record for blob, record in self.records.items() if self.references.get(blob, 0) > history.get(blob, 0)]
 
     def users_of(self, blobs: Iterable[BlobId], limit: int | None = None) -> list[str]:
-        """Return up to `limit` of the tasks that refer to the blobs, by ID, and the schedules, as `schedule NAME`."""
+        """Return up to `limit` of the tasks that refer to the blobs, by ID, and the schedules, as `schedule:NAME`."""
         found: set[str] = set()
         for user in chain.from_iterable(self._users.get(blob, ()) for blob in blobs):
             if len(found) == limit:
@@ -136,5 +136,6 @@ class BlobIndex:
             self._users.setdefault(blob, Counts()).adjust(user, change)
             if blob not in self.references:
                 del self._users[blob]
+            # During a restore, references are counted before the blobs are loaded. `adjust` then indexes the blob.
             if blob in self.records:
                 self.unreferenced.include((self.records[blob].until_elapsed, blob), blob not in self.references)

@@ -167,7 +167,7 @@ class ConflictIndex:
     def adjust_conflict(self, conflict: ConflictRecord, change: int, *, is_awaited_live: bool) -> None:
         """Add or remove a conflict. `is_awaited_live` says whether the task that it awaits is unfinished."""
         self.size += change * conflict.size
-        if conflict.until:
+        if conflict.until:  # Only a settled conflict has an expiry time.
             self.settled.adjust((conflict.until, conflict.number), change)
         else:
             self.disputed.adjust(conflict.task, conflict.number, change)

@@ -84,7 +84,10 @@ class ShareRanking:
             self._order.remove(self._positions.pop(namespace))
 
     def find_largest(self) -> str | None:
-        """Return the namespace that uses the most. Among equals, return the one with the oldest rows."""
+        """Return the namespace that uses the most. Among equals, return the one with the oldest rows.
+
+        The changed shares are ranked again first. The result is None if no share has rows.
+        """
         for share in list(self.changed.values()):
             self.forget(share.namespace)
             if share.blocks:
@@ -135,7 +138,7 @@ class HistoryIndex:
             ranking.forget(share.namespace)
             if change > 0:
                 ranking.changed[share.namespace] = share
-        if share.floor:
+        if share.floor:  # A lack of capacity has expired the rows up to this `end_seq`.
             self._copied_floors = None
             if change > 0:
                 self._floors[share.id] = share.floor

@@ -118,7 +118,7 @@ class ScheduleIndex:
             return
         if schedule.next_ms:
             self.due.adjust((schedule.next_ms, schedule.address), change)
-        elif schedule.problem:
+        elif schedule.problem:  # The next occurrence could not be computed.
             self.stalled.adjust(schedule.address, schedule, change)
         else:
             self.uncomputed.adjust(schedule.address, schedule, change)
@@ -135,7 +135,7 @@ class ScheduleIndex:
     def adjust_task(self, task: Task, change: int) -> None:
         """Add or remove an unfinished task that a schedule has created."""
         self.live.adjust(task.schedule, task.seq, change)
-        if task.key_turn:
+        if task.key_turn:  # A manual retry that waits for its turn does not count as a run yet.
             self.retries.adjust(task.schedule, (task.key_turn, task.seq), change)
             self._update_retryable(task.schedule)
         else:

@@ -109,9 +109,13 @@ def priority_in(key: int) -> int:
 
 
 def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts]) -> int | None:
-    """Return the `seq` of the oldest task in `queues` that has a lower priority and was ready before the given time."""
+    """Return the `seq` of the oldest task in `queues` that has a lower priority and was ready before the given time.
+
+    Return None if there is no such task.
+    """
     oldest = limit = with_seq(ready_before, 0)
     for keys in queues:
+        # The result is a task to promote, so a queue that already has enough promoted tasks is skipped.
         if not keys.head or keys.bisect_left(_end_of(PROMOTED)) >= MAX_PROMOTED:
             continue
         # The first task of each priority is its oldest, so the search jumps from one priority to the next.

@@ -102,6 +102,7 @@ class SortedIndex(Generic[T]):
         return chain(from_tail, reversed(from_head)) if reverse else chain(from_head, from_tail)
 
     def __getitem__(self, position: int) -> T:
+        """Return the value at a position. The values of `head` come first, followed by those of the tail."""
         head = self.head
         if self._tail is None:
             return head[position]
@@ -111,6 +112,7 @@ class SortedIndex(Generic[T]):
         return value
 
     def __contains__(self, value: T) -> bool:
+        """Search the tail if the value is above all of `head`, and otherwise `head`."""
         head = self.head
         if self._tail is not None and value > head[-1]:
             return value in self._tail
@@ -159,6 +161,7 @@ class Groups(dict[K, list[T]]):
     """A sorted, non-empty list of values for each key."""
 
     def adjust(self, key: K, value: T, change: int) -> None:
+        """Add a value to a group if `change` is 1, or remove it if it is -1. It must then be present."""
         values = self.setdefault(key, [])
         if change > 0:
             insort(values, value)
@@ -172,6 +175,7 @@ class LargeGroups(dict[K, SortedIndex[T]]):
     """`Groups` for keys that can have too many values for a list."""
 
     def adjust(self, key: K, value: T, change: int) -> None:
+        """Add a value to a group if `change` is 1, or remove it if it is -1. An empty group is deleted."""
         if key not in self:
             self[key] = SortedIndex()
         self[key].adjust(value, change)

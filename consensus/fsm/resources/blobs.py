@@ -104,10 +104,11 @@ def add(store: Store, command: AddBlobs) -> None:
         if record is None:
             record = BlobRecord(blob, store.now.index, awaited=command.voters)
             store.blobs.put(record)
-        elif record.awaited:
+        elif record.awaited:  # A majority has yet to copy the blob.
             store.blobs.touch(blob)
             record.awaited = command.voters  # The voters may have changed since the first upload.
         _count_upload(store, record, 1)
+    # The peer that has received the upload holds the first copy.
     report(store, ReportBlobs(command.peer, command.disk, dict.fromkeys(command.blobs, True)))
 
 
@@ -189,7 +190,10 @@ def release(is_failure: bool, store: Store, end_seq: int) -> None:
 
 
 def _expire_early(store: Store, is_failure: bool) -> None:
-    """Delete the oldest row with blobs of the namespace that has the most bytes of them in a pool."""
+    """Delete the oldest row with blobs of the namespace that has the most bytes of them in a pool.
+
+    The rows of its archive go with it. The deletion is reported unless the row has already left the history.
+    """
     pool = store.blob_index.pool_of(is_failure)
     # Among namespaces of the same size, take the one with the oldest row.
     largest = max(pool.by_namespace, key=lambda name: (pool.namespace_bytes.get(name, 0), -pool.by_namespace[name][0]))

@@ -124,6 +124,7 @@ def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
     # The records of all peers expire together with the marker, so that they cover the same period.
     marker = store.breakers.records.get(ALL_PEERS) if breaker.kind == "peer" else None
+    # Without the marker, a peer's breaker needs a timer even after a success, or a new record would never expire.
     if marker is None:
         if totals.failed or breaker.kind == "peer":
             _set_due(store, breaker, elapsed + breaker.rule.window_ms)
@@ -178,7 +179,10 @@ def _emit(store: Store, breaker: Breaker, kind: str) -> None:
 
 
 def reset(store: Store, command: ResetBreaker) -> None:
-    """Close a breaker immediately and clear its counters, at an operator's request."""
+    """Close a breaker immediately and clear its counters, at an operator's request.
+
+    A configured breaker without a record is already closed, so only an unconfigured one is rejected.
+    """
     if (command.kind, command.name) in store.breakers.records:
         _emit(store, store.breakers.drop((command.kind, command.name)), "reset")
     elif rule_of(store, command.kind, command.name) is None:

@@ -14,7 +14,10 @@ _RELEASE = re.compile(r"[0-9]+(\.[0-9]+)*")
 
 
 def record_build(store: Store, peer: str, build: str) -> None:
-    """Record the build with which a peer opens its session."""
+    """Record the build with which a peer opens its session.
+
+    A new build is also appended to `builds`, which keeps at most `MAX_UNUSED_BUILDS` that no peer runs.
+    """
     now = store.now
     if now.peer_builds.get(peer, "") == build:
         return

@@ -63,6 +63,7 @@ def join(store: Store, command: Join) -> Done:
     if len(token.joined) >= token.uses:
         raise Rejection("join_token_exhausted", field="token")
     tokens = store.join_tokens.records.values()
+    # A peer that has joined may not have opened its session yet, so the tokens are searched too.
     if command.peer in store.sessions.records or any(command.peer in other.joined for other in tokens):
         raise Rejection("peer_exists", field="id", peer=command.peer)
     store.join_tokens.put(replace(token, joined={**token.joined, command.peer: command.joiner}))

@@ -55,7 +55,7 @@ def plan_changes(store: Store, writes: list[Change]) -> KvChanges:
             changes.after[key] = None
             continue
         old = changes.after.get(key, store.values.records.get(key))
-        new = changes.after[key] = _put(store, write) if isinstance(write, PutValue) else _increment(old, write)
+        new = changes.after[key] = _record_of(store, write) if isinstance(write, PutValue) else _increment(old, write)
         changes.versions += 1
         new.version = store.now.version + changes.versions
         new.stamp = store.now.stamp
@@ -79,7 +79,7 @@ def apply_changes(store: Store, changes: KvChanges, task: str, principal: str) -
             delete(store, old, "deleted")
 
 
-def _put(store: Store, change: PutValue) -> KvRecord:
+def _record_of(store: Store, change: PutValue) -> KvRecord:
     """Validate a write and return its record, whose version and author the caller fills in."""
     namespace = change.namespace
     key = change.key
@@ -103,6 +103,7 @@ def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord:
     """Return the record of a counter after an increment. A missing counter starts at 0."""
     old = old or KvRecord(change.namespace, change.key, b"0", 0, 0, "", "")
     digits = old.value.removeprefix(b"-")
+    # The length is checked first, because `int` raises an error for a very long number.
     if not digits.isdigit() or len(digits) > len(str(COUNTER_MAX)):
         raise Rejection("not_a_number", field="key", key=change.key)
     number = int(old.value) + change.delta

@@ -32,7 +32,7 @@ def set_namespace(store: Store, command: SetNamespace) -> None:
     if len(command.queues) > MAX_QUEUE_WEIGHTS:
         raise Rejection("too_many_queues", field="queues", count=len(command.queues), limit=MAX_QUEUE_WEIGHTS)
     known = store.namespaces.records.get(command.name)
-    if command == SetNamespace(command.name):
+    if command == SetNamespace(command.name):  # All settings have their defaults.
         if known is not None:
             store.namespaces.drop(command.name)
         return
@@ -79,7 +79,10 @@ def _count_by_namespace(store: Store, tasks: Iterable[NewTask]) -> list[tuple[Na
 
 
 def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_child: bool) -> None:
-    """Reject `count` new tasks if their namespace is closed, has too many unfinished tasks or exceeds its rate."""
+    """Reject `count` new tasks if their namespace is closed, has too many unfinished tasks or exceeds its rate.
+
+    The only child of a workflow may exceed a quota that workflows fill, or none of them could ever end.
+    """
     name = namespace.name
     check_open(store, name)
     _check_live_burst(namespace, count)

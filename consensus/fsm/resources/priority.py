@@ -83,7 +83,7 @@ def update_boost(store: Store, task: Task) -> None:
     runtime = task.runtime or EMPTY_RUNTIME
     inherited = runtime.inherited
     has_inputs = task.deadline_ms or task.failures or inherited.latest_ms or inherited.tail_ms
-    if not has_inputs and not runtime.position.boost_ms:
+    if not has_inputs and not runtime.position.boost_ms:  # There is no boost to compute, and none to remove.
         return
     inputs = PriorityInputs(
         task.current_handler,
@@ -108,7 +108,9 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
     """Return the task that has waited longest among those that a ready task overtakes in its queue or throttle.
 
     These are the tasks of lower priorities and, if the task has a `start_rank`, the workflows and calls of its own.
+    Return None if none of them has waited for `PROMOTION_AGE_MS`.
     """
+    # A promoted task was itself moved to the front for having been overtaken, so it promotes no other.
     if task.runtime is not None and task.runtime.position.is_promoted:
         return None
     priority = sort_priority(task)
@@ -126,7 +128,10 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
 
 
 def pass_priority_to_children(store: Store, workflow: Task) -> None:
-    """Give the new priority of a workflow to its unfinished descendants that have none of their own."""
+    """Give the new priority of a workflow to its unfinished descendants that have none of their own.
+
+    The search stops after about `MAX_VISITS` tasks, which bounds the work of one log entry.
+    """
     parents = [workflow]
     budget = MAX_VISITS
     while parents and budget > 0:
@@ -139,6 +144,7 @@ def pass_priority_to_children(store: Store, workflow: Task) -> None:
             if child.runtime is not None and child.runtime.inherits_priority:
                 with store.reorder(child):
                     child.priority = effective_priority(parent)
+                # The child's dependencies inherit its priority, so theirs must be recomputed.
                 store.stale_priorities.update(dict.fromkeys(child.after))
                 parents.append(child)
 
@@ -168,6 +174,7 @@ def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
             current = stack.pop()
             urgency = urgency_of(store, current)
             for dependency in _list_unfinished(store, current.after):
+                # A running task has left the queue, so urgency cannot make it start earlier.
                 has_changed = dependency.state is not RUNNING and _inherit(store, dependency, urgency)
                 if has_changed and dependency.seq < first:  # The outer loop visits the tasks of this submission.
                     budget -= 1
@@ -203,6 +210,7 @@ def urgency_of(store: Store, task: Task) -> Urgency:
 def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
     """Let `task` inherit the priority and deadline of a dependent task, and return whether anything changed."""
     old = (task.runtime or EMPTY_RUNTIME).inherited
+    # The task must start its own run time before the dependent's latest start. 0 is reserved for no deadline.
     latest_ms = max(1, urgency.latest_ms - expected_ms(store, task.current_handler)) if urgency.latest_ms else 0
     is_higher = urgency.priority > effective_priority(task)
     # Small changes are ignored, because each one would be passed on through the whole graph.

@@ -33,7 +33,7 @@ def recompute_priorities(store: Store) -> None:
     while stack and budget > 0:
         task = store.tasks.records.get(stack.pop())
         waiting = () if task is None else store.graph.dependents.get(task.id, ())
-        if task is None or not (waiting or task.runtime):
+        if task is None or not (waiting or task.runtime):  # Without a runtime, it has inherited nothing to remove.
             continue
         budget -= 1 + len(waiting)
         if len(waiting) <= MAX_DEPENDENTS and _recompute(store, task, waiting):
@@ -50,6 +50,7 @@ def _recompute(store: Store, task: Task, waiting: Iterable[int]) -> bool:
     latest_ms = min((max(1, urgency.latest_ms - run_ms) for urgency in urgencies if urgency.latest_ms), default=0)
 
     old = (task.runtime or EMPTY_RUNTIME).inherited
+    # Only reductions matter here, because `propagate_urgency` passes on increases. Small ones are ignored.
     is_shorter = old.tail_ms - tail_ms >= STEP_MS
     is_later = bool(old.latest_ms) and (not latest_ms or latest_ms - old.latest_ms >= STEP_MS)
     if priority == old.priority and not is_shorter and not is_later:

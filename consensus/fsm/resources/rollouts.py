@@ -98,7 +98,7 @@ def assign_variants(store: Store, task: Task) -> None:
         task.runtime.variants = task.runtime.variants.with_version(pinned)
         return
     if task.runtime is not None and not store.rollouts.records:
-        task.runtime.variants = NO_VARIANTS
+        task.runtime.variants = NO_VARIANTS  # Clear what an earlier attempt got from a rollout that is now deleted.
         return
     version = version_for(store, task, task.peer)
     names = [
@@ -106,7 +106,7 @@ def assign_variants(store: Store, task: Task) -> None:
         for rollout in store.rollouts.records.values()
         if _covers(rollout, task) and select_variant(rollout, task, task.peer) == rollout.new
     ]
-    if task.runtime is not None or version or names:
+    if task.runtime is not None or version or names:  # Do not create a runtime only to store empty variants.
         runtime_of(task).variants = Variants(version, tuple(sorted(names)))
 
 

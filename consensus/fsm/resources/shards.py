@@ -46,6 +46,7 @@ def identify(store: Store, identity: ShardIdentity) -> None:
     A group that has run without shards has served all namespaces, so it continues without waiting for other shards.
     """
     if not store.shard.records:
+        # Only a new default shard must wait to be accepted. Registered handlers show that a group is not new.
         is_active = identity.name != identity.default or bool(store.handlers.records)
         group = ShardGroup(identity.name, identity.group_id)
         store.shard.put(ShardRecord(identity.name, identity.default, group, is_active))
@@ -118,13 +119,17 @@ def transfer(store: Store, command: TransferNamespace) -> None:
         raise Rejection("namespace_not_empty", field="namespace", namespace=namespace, kind=kind)
     store.check_lookup(command.lookup_index)
     epoch = _epoch_of(store, namespace) + 1
+    # Only the first transfer of a namespace adds a record.
     if epoch > MAX_EPOCH or (epoch == 1 and len(store.owners.records) >= MAX_OWNER_RECORDS):
         raise Rejection("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
     _put_owner(store, OwnerRecord(namespace, command.to, epoch, store.wall_ms, now.fence, now.version))
 
 
 def record_owners(store: Store, command: RecordOwners) -> None:
-    """Adopt what other shards know about the groups of the shards and the owners of the namespaces."""
+    """Adopt what other shards know about the groups of the shards and the owners of the namespaces.
+
+    If another group has replaced this one, this one stops serving. A record with an older epoch is ignored.
+    """
     local = _local(store)
     now = store.now
     if len(store.owners.records.keys() | {record.namespace for record in command.owners}) > MAX_OWNER_RECORDS:

@@ -53,6 +53,7 @@ class StagingTables:
                 record.state = state
 
     def _index_task(self, staged: StagedTask, change: int) -> None:
+        """Count a staged task and its blob references if `change` is 1, or release them if it is -1."""
         self.index.adjust_task(staged, change)
         self.live_bytes += change * live_bytes_of(staged.task)
         arguments = all_arguments(staged.task)
@@ -73,7 +74,7 @@ class PeerFailureTables:
         """For each task that a failure has interrupted, the number of the report, until the task runs again."""
 
     def mark_recovered(self, task: TaskId) -> PeerFailure | None:
-        """Remove a task from the report that waits for it, and return that report, if there is one."""
+        """Remove a task from the `open` (not yet recovered) tasks of its failure report. Return the report, or None."""
         number = self.recovering.pop(task, None)
         if number is None:
             return None

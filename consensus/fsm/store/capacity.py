@@ -53,6 +53,7 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
     if session is None:
         serving = [other for other in store.sessions.records.values() if task.current_handler in other.info.handlers]
         return blocking_reason_among(store, task, [other for other in serving if has_version(store, other, task)])
+    # The caller has chosen the peer, so only the task's own requirements remain to be checked.
     if task.options is None or not (task.options.requires or task.options.where):
         return ""
     return blocking_reason_among(store, task, (session,))
@@ -112,6 +113,7 @@ def slot_usage(store: Store, session: PeerSession, for_async: bool) -> SlotUsage
         async_limit = min(info.async_slots, limit)
         running = running_async if for_async else running - running_async
         limit = async_limit if for_async else limit - async_limit
+    # Sync handlers need a thread each. Their slots beyond the threads hold only prefetched attempts.
     workers = min(info.threads, limit) if info.threads and not for_async else limit
     # A claim is checked only against the total, so the other kind may have taken more than its part.
     free = min(limit - running, session.slots - session.running)

@@ -44,6 +44,7 @@ class Leases:
     def is_alive(self, lease: str) -> bool:
         """Return whether a lease is that of a live session or of a running attempt."""
         task_id, dot, fence = lease.partition(".")
+        # The lease of an attempt is `<task>.<fence>`, and a session ID has no dot.
         if dot:
             task = self._tasks.get(TaskId(task_id))
             return task is not None and task.state is State.RUNNING and str(task.fence) == fence
@@ -84,7 +85,10 @@ class Leases:
         self.orphaned_keys.include(value.address, change > 0 and self._has_ended(value.session))
 
     def _has_ended(self, lease: str) -> bool:
-        """Return whether a lease has lost what it owns. A stopping attempt keeps that, but cannot acquire more."""
+        """Return whether a lease has lost what it owns.
+
+        An attempt that is no longer current, but whose handler is still stopping, keeps that until the handler ends.
+        """
         if self.is_alive(lease):
             return False
         task_id, _, fence = lease.partition(".")
@@ -153,6 +157,7 @@ class ValueTable(StateTable[ValueKey, KvRecord]):
         """(expiry time, key) of each entry that has a TTL."""
 
     def _index_value(self, value: KvRecord, change: int) -> None:
+        """Add an entry to the indexes if `change` is 1, or remove it if it is -1. `until` is 0 without a TTL."""
         self.size_bytes += change * value.size
         self.keys.adjust(value.namespace, value.key, change)
         if value.until:

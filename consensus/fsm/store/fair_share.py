@@ -72,16 +72,16 @@ class FairScheduler(Generic[C]):
         if is_loading:
             return
         # A member that has recently used more than its share resumes from there. Any other starts at the clock.
-        recorded = self._recorded(self._key(member.name)) if self._idle.head else 0
+        recorded = self._stored_time(self._key(member.name)) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, member.name))
         member.virtual_time = max(recorded, self.clock)
         if member.virtual_time != recorded:
-            self._put(self._key(member.name), member.virtual_time)
+            self._store_time(self._key(member.name), member.virtual_time)
         if len(self.members) == 2:
             # Competition begins, so the first member must be indexed too.
             self._index_members()
-        elif self._active.head:
+        elif self._active.head:  # The index is empty while this is the only member.
             self._active.add((member.virtual_time, member.name))
 
     def _index_members(self) -> None:
@@ -93,12 +93,12 @@ class FairScheduler(Generic[C]):
         del self.members[member.name]
         if self._active.head:
             self._active.remove((member.virtual_time, member.name))
-            if len(self.members) == 1:
+            if len(self.members) == 1:  # A single member competes with nobody, and is not indexed.
                 self._active = SortedIndex()
         if member.virtual_time > self.clock:
             # A member that is ahead keeps its record, or it could shed its usage by being idle for a moment.
             self._idle.add((member.virtual_time, member.name))
-        elif member.virtual_time:
+        elif member.virtual_time:  # It will restart at the clock, so it needs no record. A time of 0 has none.
             self._shares.drop(self._key(member.name))
         if not self.members and (self.clock or self._idle.head):
             # Nobody competes any more, so the accounts start again from zero, a bounded number at a time.
@@ -122,10 +122,10 @@ class FairScheduler(Generic[C]):
         self._active.remove((member.virtual_time, member.name))
         member.virtual_time = start + SCALE // weight
         self._active.add((member.virtual_time, member.name))
-        self._put(self._key(member.name), member.virtual_time)
+        self._store_time(self._key(member.name), member.virtual_time)
         if start > self.clock:
             self.clock = start
-            self._put(self._clock_key, start)
+            self._store_time(self._clock_key, start)
         # An idle member that the clock has reached needs no record. Dropping at most two keeps each start cheap.
         for _ in range(2):
             if self._idle.head and self._idle.head[0][0] <= self.clock:
@@ -142,6 +142,7 @@ class FairScheduler(Generic[C]):
 
     def _order(self, names: Collection[str]) -> Iterable[tuple[int, str]]:
         """Return (virtual time, name) of the named members, least served first."""
+        # Sorting a few names is cheaper than filtering the index of all members.
         if SORT_COST * len(names) < len(self.members):
             return sorted([(self.members[name].virtual_time, name) for name in names])
         return (member for member in self._active if member[1] in names)
@@ -174,9 +175,9 @@ class FairScheduler(Generic[C]):
 
     def restore(self) -> None:
         """Load the fair-queueing counters (virtual times) from the records of a restored snapshot."""
-        self.clock = self._recorded(self._clock_key)
+        self.clock = self._stored_time(self._clock_key)
         for member in self.members.values():
-            member.virtual_time = self._recorded(self._key(member.name))
+            member.virtual_time = self._stored_time(self._key(member.name))
         if len(self.members) > 1:
             self._index_members()
 
@@ -190,11 +191,11 @@ class FairScheduler(Generic[C]):
         """Whether the scheduler holds no state and can be discarded."""
         return not (self.members or self.clock or self._idle.head)
 
-    def _recorded(self, key: ShareKey) -> int:
+    def _stored_time(self, key: ShareKey) -> int:
         share = self._shares.records.get(key)
         return 0 if share is None else share.virtual_time
 
-    def _put(self, key: ShareKey, virtual_time: int) -> None:
+    def _store_time(self, key: ShareKey, virtual_time: int) -> None:
         self._shares.put(VirtualTime(*key, virtual_time))
 
     def _key(self, name: str) -> ShareKey:

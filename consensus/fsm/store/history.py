@@ -101,13 +101,15 @@ class HistoryTables:
         self.recent_bytes += change * tombstone.payload_bytes
         if tombstone.notify_state is PENDING:
             self.notify_queue.adjust((tombstone.end_seq, tombstone.id), change)
+        # A removed tombstone stays in the expiry queue, where `find_next_tombstone_expiry` skips it.
         if change < 0:
             if tombstone.key:
                 del self._keys[tombstone.namespace, tombstone.key]
             return
         if tombstone.key:
             self._keys[tombstone.namespace, tombstone.key] = tombstone.id
-        if tombstone.end_seq:  # One without a row only holds a result, and is deleted with its last dependent.
+        # A tombstone without a row in the history only holds a result, and is deleted with its last dependent.
+        if tombstone.end_seq:
             self.tombstone_expiry.append((tombstone.until_elapsed, tombstone.id, tombstone.end_seq))
         self._expect_removal(tombstone.until_elapsed)
 

@@ -58,7 +58,10 @@ class TaskTimers:
             self.quiet_until = elapsed
 
     def adjust(self, task: Task, change: int) -> None:
-        """Add or remove the timer of a scheduled task or of a running attempt that has a timeout."""
+        """Add or remove the timer of a scheduled task or of a running attempt that has a timeout.
+
+        Each clock has its own index, because times on different clocks cannot be compared.
+        """
         if task.state is RUNNING:
             timers = self.attempts
         elif task.due_by_age:
@@ -78,13 +81,14 @@ class TaskTimers:
             return
         runtime = task.runtime or EMPTY_RUNTIME
         limits = runtime.limits
+        # A deadline needs no timer once it has raised the priority, or while a cancelled workflow cleans up.
         is_enforced = task.options.at_deadline != "nothing" and not (limits.is_escalated or runtime.is_cancelling)
         if task.deadline_ms and is_enforced:
             self.deadlines.adjust(with_seq(task.deadline_ms, task.seq), change)
         if limits.total_due:
             self.totals.adjust(with_seq(limits.total_due, task.seq), change)
             self.expect(limits.total_due)
-        if limits.expires_at_age:
+        if limits.expires_at_age:  # An expiry that was given as a duration must not move when the clocks are set.
             self.relative_expiries.adjust(with_seq(limits.expires_at_age, task.seq), change)
         elif limits.expires_at_ms:
             self.expiries.adjust(with_seq(limits.expires_at_ms, task.seq), change)

@@ -21,7 +21,7 @@ def check_owned(store: Store, namespaces: Iterable[str]) -> None:
         owner = local.default if record is None else record.owner
         if owner != local.name:
             raise Rejection("cross_shard", field="namespace", namespace=namespace, owner=owner, shard=local.name)
-        if local.is_replaced:
+        if local.is_replaced:  # Another Raft group has taken over this shard after a recovery or restore.
             raise Rejection("wrong_shard.group", shard=local.name)
         if not local.is_active:
             # The other shards have not yet accepted this one as the default shard.

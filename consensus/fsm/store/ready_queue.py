@@ -65,6 +65,7 @@ def _merge_classes(
     """Yield the sort keys of one queue's tasks for `handlers` that pass `select`, in the order of their starts.
 
     `fence` is the latest fencing token. Every start changes it, so it decides whose turn it is without any state.
+    Workflows take turns with plain tasks, and those woken by timers with all others, so that no group starves.
     """
     # Iterate over the shorter collection, because a peer may have thousands of handlers.
     names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
@@ -78,13 +79,13 @@ def _merge_classes(
                 continue
             if task_class.is_woken_by_timer:
                 woken.append(keys)
-            elif task_class.by_wait is not None:
+            elif task_class.by_wait is not None:  # Only workflows and their children have this index.
                 workflows.append(keys)
             else:
                 plain.append(keys)
     others = workflows or plain
     if workflows and plain:
-        # Doubling the token makes these turns independent of those below.
+        # `is_turn` selects about every second token. Doubling it makes these turns independent of those below.
         others = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
     if woken and others:
         return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
@@ -93,7 +94,10 @@ def _merge_classes(
 
 
 def _take_turns(leading: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
-    """Merge two ascending sequences of sort keys. In every second place, `others` go first if the priority is equal."""
+    """Merge two ascending sequences of sort keys. In every second place, `others` go first if the priority is equal.
+
+    `may_overtake` says whether the first place is such a place.
+    """
     leading = iter(leading)
     others = iter(others)
     next_leading = next(leading, None)
@@ -124,7 +128,7 @@ class SchedulingClass:
     """For workflows and their children, the `order_key` of each. That of a plain task is the same as in `keys`."""
     keys: SortedInts = field(default_factory=SortedIndex)
     """The `start_key` of each task."""
-    had_journals: bool = False
+    may_be_pinned: bool = False
     """Whether the class has ever had a started workflow, which needs the version of its first attempt."""
 
 
@@ -170,7 +174,7 @@ class ReadyQueue:
         self.count = 0
         self.woken_count = 0
         """Number of ready workflows that their timers have woken."""
-        self.active = 0
+        self.active_queues = 0
         """Number of queues, across all namespaces, that have ready tasks."""
         self.added: dict[int, SchedulingClass] = {}
         """The `start_key` and class of each task that the current log entry has added and not removed again."""
@@ -186,11 +190,12 @@ class ReadyQueue:
 
     def adjust(self, task: Task, change: int) -> None:
         """Add a task if `change` is 1, or remove it if `change` is -1."""
+        # The key of a task without options is built inline, because most tasks are of that kind.
         is_plain = task.options is None and task.runtime is None
         key = (task.namespace, task.queue, task.handler) if is_plain else _class_key(task)
-        task_class = self._classes.get(key) or self._open(key, task)
+        task_class = self._classes.get(key) or self._create_class(key, task)
         if task.runtime is not None and task.runtime.has_journal:
-            task_class.had_journals = True
+            task_class.may_be_pinned = True
         sort_key = order_key(task)
         # Workflows and their children are indexed twice: by their waiting time, and by their `start_key`.
         if task_class.by_wait is not None:
@@ -198,17 +203,18 @@ class ReadyQueue:
             sort_key -= rank_offset_of(task)
         if change > 0:
             task_class.keys.add(sort_key)
-            if not self._loading:
+            if not self._loading:  # After a restore, `ClaimableTasks` reads the whole queue instead.
                 self.added[sort_key] = task_class
         else:
             task_class.keys.remove(sort_key)
+            # `ClaimableTasks` never sees a task that comes and goes within one log entry.
             if self.added.pop(sort_key, None) is None:
                 self.removed[sort_key] = task_class
         queue = task_class.queue
         parent = queue.parent
         # A queue or namespace takes part in fair sharing exactly while it has ready tasks.
         if not queue.count:
-            self.active += 1
+            self.active_queues += 1
             if not parent.count:
                 self._scheduler.add(parent, self._loading)
             parent.scheduler.add(queue, self._loading)
@@ -219,14 +225,15 @@ class ReadyQueue:
         if task_class.is_woken_by_timer:
             self.woken_count += change
         if not queue.count:
-            self.active -= 1
+            self.active_queues -= 1
             parent.scheduler.remove(queue)
             if not parent.count:
                 self._scheduler.remove(parent)
+        # An empty class is kept for its next task, unless there are too many classes.
         if len(self._classes) > MAX_CACHED_CLASSES and not task_class.keys.head:
-            self._close(key, task_class)
+            self._delete_class(key, task_class)
 
-    def _open(self, key: ClassKey, task: Task) -> SchedulingClass:
+    def _create_class(self, key: ClassKey, task: Task) -> SchedulingClass:
         """Create the scheduling class of a task, and its queue and namespace if they are new."""
         parent = self._namespace_node(task.namespace)
         queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
@@ -238,7 +245,7 @@ class ReadyQueue:
     def _namespace_node(self, name: str) -> NamespaceNode:
         return self._namespaces.setdefault(name, NamespaceNode(name, FairScheduler(self._shares, name)))
 
-    def _close(self, key: ClassKey, task_class: SchedulingClass) -> None:
+    def _delete_class(self, key: ClassKey, task_class: SchedulingClass) -> None:
         """Delete an empty scheduling class, and its queue and namespace if nothing is left in them."""
         queue = task_class.queue
         parent = task_class.queue.parent
@@ -253,7 +260,7 @@ class ReadyQueue:
 
     def charge(self, task: Task) -> None:
         """Count a started task against the fair shares of its namespace and queue, if several queues compete."""
-        if self.active < 2:
+        if self.active_queues < 2:
             return
         queue = self._classes[_class_key(task)].queue
         parent = queue.parent
@@ -305,7 +312,10 @@ class ReadyQueue:
         return min(self._classes[_class_key(task)].queue.priorities) < priority
 
     def queued_with(self, task: Task, *, only_workflows: bool = False) -> list[SortedInts]:
-        """Return the `order_key`s of each scheduling class in the queue of a ready task."""
+        """Return the `order_key`s of each scheduling class in the queue of a ready task.
+
+        With `only_workflows`, omit the classes of plain tasks. The `keys` of such a class are its `order_key`s.
+        """
         classes = self._list_classes_with(task)
         workflows = [each.by_wait for each in classes if each.by_wait is not None]
         return workflows if only_workflows else workflows + [each.keys for each in classes if each.by_wait is None]
@@ -338,7 +348,7 @@ class ReadyQueue:
             elif kind == "queue":
                 self._namespace_node(namespace).scheduler.restore_idle(queue, share.virtual_time)
             elif kind == "queue_clock":
-                self._namespace_node(namespace)
+                self._namespace_node(namespace)  # Create its scheduler, so that the loop below restores the clock.
         self._scheduler.restore()
         for parent in self._namespaces.values():
             parent.scheduler.restore()
@@ -350,7 +360,11 @@ class ReadyQueue:
 
 
 def _class_key(task: Task) -> ClassKey:
-    """Return what the tasks of one scheduling class have in common."""
+    """Return what the tasks of one scheduling class have in common.
+
+    Workflows with their children, and workflows woken by timers, have separate classes so that they can take turns with
+    other tasks.
+    """
     options = task.options
     if options is None:
         key: ClassKey = (task.namespace, task.queue, task.handler)  # Only a task with options has a failure handler.

@@ -228,7 +228,7 @@ class Store(Tables):
         self.values = ValueTable(self.leases)
 
         super().__init__(self._list_tables())
-        self._busiest: list[AnyTable] = [
+        self._high_churn_tables: list[AnyTable] = [
             self.tasks,
             self.history.tombstones,
             self.proposal_results,
@@ -327,7 +327,7 @@ class Store(Tables):
         """Pack the tasks that were only read, and update the state hash if many records have changed."""
         self.tasks.records.is_applying = False
         self.tasks.records.trim_cache(self.tasks.touched)
-        for table in self._busiest:
+        for table in self._high_churn_tables:
             if len(table.touched) > MAX_UNHASHED:
                 self.rehash()
 
@@ -430,7 +430,7 @@ class Store(Tables):
         task = self.by_seq[seq]
         with self.reorder(task):
             self.unique_keys.adjust(task, -1)
-            runtime_of(task).key_turn = 0
+            runtime_of(task).key_turn = 0  # This moves the task from the waiters to the holders.
             self.unique_keys.adjust(task, 1)
 
     def replace_arguments(self, task: Task, args: bytes) -> None:
@@ -484,8 +484,9 @@ class Store(Tables):
         self._count_task(task, change)
         if task.key and change > 0:
             self.tasks.keys[task.namespace, task.key] = task.id
-        elif task.key:
+        elif task.key:  # The key of a packed task is indexed by its hash, which a tombstone cannot use.
             self.tasks.keys.discard_hash(task)
+        # The options can hold arguments too. Without options, a quick search for the marker rules out blobs.
         if task.options is not None or has_marker(task.args, REFERENCE_MARKER):
             self.blob_index.count(task.id, all_arguments(task), change)
         if task.options is not None:
@@ -497,13 +498,17 @@ class Store(Tables):
                 self.schedule_index.adjust_task(task, change)
         if task.lineage is not None:
             self.graph.adjust_lineage(task.lineage, task.seq, change)
+        # A conflict from a network partition may be waiting for this task to end.
         if task.id in self.reconciliation.index.awaiting:
             self.reconciliation.adjust_awaited(task.id, change)
         if task.after:
             self.graph.adjust_dependent(task, change)
 
     def _count_task(self, task: Task, change: int) -> None:
-        """Count a task towards the quota of its namespace and towards `live_bytes`."""
+        """Count a task towards the quota of its namespace and towards `live_bytes`.
+
+        A started workflow is also counted in `workflows`, and its published values add to its size.
+        """
         counts = self.namespace_counts.get(task.namespace)
         if counts is None:
             counts = self.namespace_counts[task.namespace] = NamespaceCounts()
@@ -544,14 +549,17 @@ class Store(Tables):
                 self._count_resources(task.peer, task.options.requires, change)
                 self.throttle_index.adjust_holder(key_of(task), task.id, change)
 
-        if state is SCHEDULED or (state is RUNNING and task.due_ms):
+        if state is SCHEDULED or (state is RUNNING and task.due_ms):  # For a running task, `due_ms` is its timeout.
             self.timers.adjust(task, change)
         # The usual task is not held, and need not be removed from indexes that are empty.
         if state is HELD or task.reason or self.held.parked or self.held.by_root:
             self.held.adjust(task, change)
 
     def _index_ready(self, task: Task, change: int) -> None:
-        """Add a ready task to the queue in which it waits, or remove it. It is in none while it awaits its key."""
+        """Add a ready task to the ready queue or to its throttle's queue, or remove it.
+
+        A task is in no queue while it waits for its unique key, its schedule or a stopping attempt.
+        """
         if task.key_turn or self.awaits_stop(task):
             return
         if (throttle_key := queue_key_of(task)) is None:
@@ -560,7 +568,10 @@ class Store(Tables):
             self.throttle_index.adjust_ready(task, throttle_key, change)
 
     def _index_stopping(self, attempt: StoppingAttempt, change: int) -> None:
-        """Let a stopping attempt keep what it has used, and keep the tasks that must wait for it out of the queue."""
+        """Let a stopping attempt keep what it has used, and keep the tasks that must wait for it out of the queue.
+
+        A stopping attempt is no longer current, but its handler may still be running.
+        """
         # `stopping_counts` decides where a ready task is indexed, so those tasks leave their indexes while it changes.
         waiting = self._list_ready_behind(attempt)
         for task in waiting:
@@ -586,7 +597,7 @@ class Store(Tables):
         return [task for task in tasks if task is not None and task.state is READY]
 
     def _note_quota_usage(self, namespace: str) -> None:
-        """Record a change if the attempt that has just been counted or released can have crossed a quota."""
+        """Make `ClaimableTasks` evaluate a namespace again if it is at or just below its quota of running tasks."""
         known = self.namespaces.records.get(namespace)
         # The 1 covers a release that has just taken the namespace below its quota.
         if known is not None and 0 < known.running <= self.attempts_in(namespace) + 1:

@@ -135,6 +135,7 @@ class StateTable(Generic[K, R]):
             return
         self.touched[key] = None
         record = self.records.get(key)
+        # A rehash during the snapshot clears `touched`, so a record can get here twice. Its first value counts.
         if self._saved is not None and record is not None and key not in self._saved:
             self._saved[key] = encode(record)
 
@@ -146,7 +147,7 @@ class TaskTable(StateTable[TaskId, Task]):
     of a packed task is not stored but computed again when the task changes.
     """
 
-    __slots__ = ("_earlier", "keys")
+    __slots__ = ("_left_to_pack", "keys")
 
     records: TaskRecords  # type: ignore[assignment]  # The other tables use a plain dict for speed.
 
@@ -154,7 +155,7 @@ class TaskTable(StateTable[TaskId, Task]):
         super().__init__(Task, "id")
         self.records = TaskRecords()
         self.keys = KeyIndex(self.records)
-        self._earlier: list[TaskId] | None = None
+        self._left_to_pack: list[TaskId] | None = None
         """The tasks from before packing began that are still to be packed, or None if the table is not packing."""
 
     def image_of(self, key: TaskId) -> bytes:
@@ -167,13 +168,13 @@ class TaskTable(StateTable[TaskId, Task]):
         hashes = self.hashes
         seed = xxh3_64_intdigest(self.name.encode())
         stored = records.stored
-        originals = records.originals
+        packed_forms = records.packed_forms
         is_packing = self._update_packing()
         change = 0
         for key in self.touched:
             # Subtract the old hash. That of a task which was packed is computed from its old encoding.
-            if key in originals:
-                change -= xxh3_128_intdigest(originals.pop(key), seed)
+            if key in packed_forms:
+                change -= xxh3_128_intdigest(packed_forms.pop(key), seed)
             else:
                 change -= hashes.pop(key, 0)
             task = stored.get(key)
@@ -181,6 +182,7 @@ class TaskTable(StateTable[TaskId, Task]):
                 encoded = encode(task)
                 new = xxh3_128_intdigest(encoded, seed)
                 change += new
+                # A running task stays unpacked, because `Store.running` refers to the same object.
                 if is_packing and task.state is not RUNNING and len(encoded) <= MAX_PACKED_BYTES:
                     records.pack(task, bytes(memoryview(encoded)))  # msgspec leaves spare capacity in its result.
                     self.keys.pack(task)
@@ -192,12 +194,14 @@ class TaskTable(StateTable[TaskId, Task]):
     def _update_packing(self) -> bool:
         """Return whether to pack tasks. If so, touch some of the tasks from before packing began, to pack them too."""
         if len(self.records) <= PACK_ABOVE:
-            self._earlier = None
+            self._left_to_pack = None
             return False
-        if self._earlier is None:
-            self._earlier = [task.id for task in self.records.by_seq.values() if len(task.args) <= MAX_PACKED_BYTES]
-        self.touched.update(dict.fromkeys(self._earlier[-PACK_STEP:]))
-        del self._earlier[-PACK_STEP:]
+        if self._left_to_pack is None:
+            self._left_to_pack = [
+                task.id for task in self.records.by_seq.values() if len(task.args) <= MAX_PACKED_BYTES
+            ]
+        self.touched.update(dict.fromkeys(self._left_to_pack[-PACK_STEP:]))
+        del self._left_to_pack[-PACK_STEP:]
         return True
 
 

@@ -33,6 +33,7 @@ class UniqueKeys:
         """The `key_turn` and `seq` of the tasks that wait until their key has no holder."""
 
     def adjust(self, task: Task, change: int) -> None:
+        """Add a task to the waiters or the holders of its unique key, if it has one, or remove it."""
         key = unique_key_of(task)
         if key is None:
             return
@@ -107,11 +108,12 @@ class HeldTasks:
     def adjust(self, task: Task, change: int) -> None:
         """Add a task that enters a state in which it is held, or remove one that leaves its state."""
         reason = task.reason if change > 0 and is_held(task) else None
+        # A removal ignores the reason, and does nothing if the task is not listed.
         if change < 0 or task.reason in PARKED_REASONS:
             set_in_group(self.parked, task.namespace, task.id, reason)
         if task.lineage is not None:
             set_in_group(self.by_root, task.lineage.root, task.id, reason)
-        elif task.schedule:
+        elif task.schedule:  # The run of a schedule is its own root.
             set_in_group(self.by_root, task.id, task.id, reason)
 
 

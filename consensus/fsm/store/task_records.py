@@ -45,7 +45,7 @@ class TaskRecords(MutableMapping[TaskId, Task]):
     def __init__(self) -> None:
         self.stored: dict[TaskId, Task | bytes] = {}
         """Each task or its packed form. Only this class changes it."""
-        self.originals: dict[TaskId, bytes] = {}
+        self.packed_forms: dict[TaskId, bytes] = {}
         """The packed form of each task that was unpacked, until the task is hashed or packed again."""
         self.seqs = IdIndex()
         self.by_seq = TasksBySeq(self)
@@ -87,9 +87,9 @@ class TaskRecords(MutableMapping[TaskId, Task]):
     def _unpack(self, key: TaskId, packed: bytes) -> Task:
         """Decode a packed task. During `apply`, the object is always kept, because the caller may change it."""
         task = unpack_task(packed)
-        if self.is_applying or len(self.originals) < MAX_CACHED:
+        if self.is_applying or len(self.packed_forms) < MAX_CACHED:
             self.stored[key] = self.by_seq[task.seq] = task
-            self.originals[key] = packed
+            self.packed_forms[key] = packed
         return task
 
     def pack(self, task: Task, packed: bytes) -> None:
@@ -99,6 +99,6 @@ class TaskRecords(MutableMapping[TaskId, Task]):
 
     def trim_cache(self, changed: Collection[TaskId]) -> None:
         """If too many tasks were unpacked, pack them again, except for those that have changed."""
-        if len(self.originals) >= MAX_CACHED:
-            for key in [key for key in self.originals if key not in changed]:
-                self.pack(self[key], self.originals.pop(key))
+        if len(self.packed_forms) >= MAX_CACHED:
+            for key in [key for key in self.packed_forms if key not in changed]:
+                self.pack(self[key], self.packed_forms.pop(key))

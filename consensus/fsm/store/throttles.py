@@ -65,6 +65,8 @@ class ThrottleQueue:
 
 
 class ThrottleIndex:
+    """The queues of the throttles, which admit tasks to the ready queue. `elapsed` is cluster monotonic time (ms)."""
+
     def __init__(self, table: StateTable[ThrottleKey, ThrottleState], ready: ReadyQueue, by_seq: TasksBySeq) -> None:
         self._table = table
         self._ready = ready
@@ -79,7 +81,10 @@ class ThrottleIndex:
         self._loading = False
 
     def check_capacity(self, tasks: Sequence[NewTask], reserved: Collection[ThrottleKey] = ()) -> None:
-        """Reject tasks that would exceed the maximum number of throttles, together with those of staged tasks."""
+        """Reject tasks that would exceed the maximum number of throttles, together with those of staged tasks.
+
+        `reserved` has the throttles of the staged tasks. Tasks that need no new throttle are always accepted.
+        """
         named = {(new.namespace, new.options.throttle.key) for new in tasks if new.options and new.options.throttle}
         known = self._table.records
         new_count = sum([key not in known and key not in reserved for key in named])
@@ -135,7 +140,7 @@ class ThrottleIndex:
 
     def suspect(self, node: WaitNode) -> None:
         """Check at the end of the log entry whether a task or throttle has become part of a deadlock."""
-        if self.held_back:
+        if self.held_back:  # Such a deadlock needs a task that a throttle holds back.
             self.suspects.add(node)
 
     def start(self, task: Task, elapsed: int) -> None:
@@ -152,6 +157,7 @@ class ThrottleIndex:
         """Give back the start of a withdrawn claim. Call this before the task leaves the running state.
 
         With one start per hour, the task would otherwise wait an hour, and find that its worker has stopped again.
+        A window below `REFUNDED_WINDOW_MS` gets no refund, because the start may already have left it.
         """
         key = queue_key_of(task)
         state = self._table.records.get(key) if key is not None else None
@@ -189,13 +195,13 @@ class ThrottleIndex:
 
         Also schedule the next check of the rate limit, and delete the throttle if it is no longer in use.
         """
-        if self._loading:
+        if self._loading:  # `end_loading` does this for every throttle, once all tasks are known.
             return
         state = self._table.records[key]
         queue = self._queues[key]
         capacity = _capacity(state, queue)
         self.held_back.adjust(state.namespace, queue.admitted - capacity)
-        if queue.waiting.head and not capacity:
+        if queue.waiting.head and not capacity:  # The holders may be waiting for the tasks that are held back.
             self.suspect(key)
         while queue.admitted > capacity:
             queue.admitted -= 1
@@ -206,11 +212,12 @@ class ThrottleIndex:
 
         is_idle = not (queue.live or queue.holders)
         self._set_timer(key, queue, _find_next_check(state, queue, is_idle=is_idle))
-        if is_idle and not state.recent:
+        if is_idle and not state.recent:  # Deleting recent starts would let the next task exceed the rate limit.
             self._table.drop(key)
             self._queues.pop(key, None)
 
     def _set_timer(self, key: ThrottleKey, queue: ThrottleQueue, due: int | None) -> None:
+        """Replace the time of a throttle's next check, or cancel the check if `due` is None."""
         if queue.due is not None:
             self.timers.remove((queue.due, key))
         queue.due = due
@@ -253,7 +260,7 @@ def queue_key_of(task: Task) -> ThrottleKey | None:
 
 
 def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
-    """Return how many of a throttle's ready tasks may start now."""
+    """Return how many of a throttle's ready tasks may start now. A limit of 0 means that there is none."""
     capacity = min(MAX_ADMITTED, len(queue.waiting))
     if state.running:
         capacity = min(capacity, state.running - len(queue.holders))
@@ -263,7 +270,10 @@ def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
 
 
 def _find_next_check(state: ThrottleState, queue: ThrottleQueue, *, is_idle: bool) -> int | None:
-    """Return when a start leaves the window of the rate limit, if that can admit a task or help delete the throttle."""
+    """Return when a start leaves the window of the rate limit, if that can admit a task or help delete the throttle.
+
+    Otherwise, return None. `is_idle` says that the throttle has no unfinished tasks and no holders.
+    """
     if not state.recent:
         return None
     if is_idle:

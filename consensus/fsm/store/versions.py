@@ -61,6 +61,7 @@ def allowed_versions(store: Store, task: Task, session: PeerSession) -> list[str
     """Return the versions that a claim may name for a task, because the selected one rejects its arguments.
 
     These are the peer's versions that a rollout in progress gives to tasks of the same namespace.
+    The list is empty without such a rollout, and for a started workflow, which must keep its version.
     """
     rollout = handler_rollout(store, task.current_handler)
     if rollout is None or rollout.state != "in_progress" or pinned_version(store, task):
@@ -74,6 +75,7 @@ def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]
     """Return the handler versions that a rollout needs but that none of the peers it applies to provides."""
     if rollout.kind != "handler":
         return []
+    # A finished rollout applies to all peers, for which the empty scope stands.
     scope = rollout.peers if rollout.state == "in_progress" else ()
     available = {
         version

@@ -56,6 +56,7 @@ class WorkflowTables:
             self.chunks.touch((record.task, last.number))
             last.count += 1
             last.data += data
+            # `touch` does not run the index, so the references of the new entry are counted here.
             if REFERENCE_MARKER in data:
                 self._blobs.count(record.task, data, 1)
         record.length += 1
@@ -84,7 +85,7 @@ class WorkflowTables:
         child = abandoned.to_cancel.pop()
         if not abandoned.to_cancel:
             self.abandoning.remove(abandoned.parent)
-            self._throttles.suspect(abandoned.parent)
+            self._throttles.suspect(abandoned.parent)  # It now only waits for its children, which can be a deadlock.
         return child
 
     def _drop_chunks(self, record: WorkflowRecord) -> None:
@@ -100,6 +101,7 @@ class WorkflowTables:
             self._blobs.count(chunk.task, chunk.data, change)
 
     def _index_backlog_signal(self, waiting: BacklogSignal, change: int) -> None:
+        """Count an unread signal and its blob references if `change` is 1, or release them if it is -1."""
         self.backlog_index.adjust(waiting, change)
         self.live_bytes += change * waiting.size_bytes
         for stored in (waiting.signal.value, waiting.signal.start):

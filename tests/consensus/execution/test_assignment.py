@@ -18,7 +18,8 @@ from quorate.consensus.execution.assignment import (
 )
 from quorate.consensus.protocol.commands import OpenSession, PeerDescriptor, Submit
 from quorate.consensus.protocol.ports import ISOLATED_TASK
-from quorate.scheduling.model.options import TaskOptions, TaskRuntime
+from quorate.scheduling.model.options import TaskOptions
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Task
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, id_of, new
 

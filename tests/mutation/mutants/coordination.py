@@ -103,7 +103,7 @@ def count_duplicate_barrier_arrivals(patch: Patcher) -> None:
     def count_again(store: Store, known: BarrierArrival, key: str) -> Applied:
         generation = store.barriers.generations.records[known.generation]
         if generation.state == "open":
-            barriers._count(store, generation, 1)
+            barriers._adjust_parties(store, generation, 1)
         return original(store, known, key)
 
     patch.setattr(barriers, "_replay_result", count_again)
