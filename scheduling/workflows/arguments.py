@@ -67,6 +67,7 @@ class CallArguments:
         names = [] if converter is None else [name for name, _ in converter.codecs.positional]
         names += [f"args[{position}]" for position in range(len(names), len(positional))]
         self._values = dict(zip(names, self._positional, strict=False)) | self._keywords
+        # The size of a fingerprint is limited, so a call with very many arguments has one digest for all of them.
         if sum([len(name.encode()) + 3 * DIGEST_BYTES for name in self._values]) > NAMES_MAX_BYTES:
             self._values = {ALL: self._values}
         self._digests = {name: _digest(value) for name, value in self._values.items()}
@@ -82,6 +83,7 @@ class CallArguments:
 
     @property
     def preview(self) -> str:
+        """The beginning of the arguments as JSON, which operators see."""
         if not self._positional:
             return _preview(self._keywords)
         if not self._keywords:
@@ -109,11 +111,13 @@ class CallArguments:
 
     @functools.cached_property
     def fingerprint(self) -> str:
+        """The encoded `Fingerprint` that the journal records for the call."""
         fingerprint = Fingerprint(self._digests)
         if self._traits.fields:
             for name, value in self._values.items():
                 self._list_fields(value, name, fingerprint)
         encoded = _encode_sorted(fingerprint)
+        # Without the lists of fields, equal arguments still match, but those that have gained a field do not.
         if len(encoded) > FINGERPRINT_MAX:
             encoded = _encode_sorted(Fingerprint(self._digests))
         return encoded.decode()
@@ -121,11 +125,12 @@ class CallArguments:
     def _list_fields(self, data: Any, owner: str, fingerprint: Fingerprint) -> None:
         """Add the keys and lengths in `data` to a fingerprint. `owner` is the argument or field that has the data."""
         if type(data) is list:
-            if self._traits.has_arrays:
+            if self._traits.has_arrays:  # A record that is encoded as an array gains its new fields at the end.
                 fingerprint.lengths[owner] = max(len(data), fingerprint.lengths.get(owner, 0))
             for item in data:
                 self._list_fields(item, f"{owner}[]", fingerprint)
         elif type(data) is dict:
+            # The keys of a mapping are data, and would make the fingerprint grow, so `ALL` stands for them.
             keys = {key if key in self._traits.fields else ALL for key in data}
             fingerprint.fields.setdefault(owner, set()).add(tuple(sorted(keys)))
             for key, item in data.items():
@@ -140,7 +145,10 @@ class CallArguments:
         return self._differences[recorded]
 
     def predict_digests(self, layout: Fingerprint, has_extras: bool) -> tuple[str, ...]:
-        """Return the digests that a matching fingerprint has, if it has the names, fields and lengths of `layout`."""
+        """Return the digests that a matching fingerprint has, if it has the names, fields and lengths of `layout`.
+
+        An omitted argument counts as its default. `has_extras` is explained at `_remove_new_fields`.
+        """
         defaults = {} if self._converter is None else self._converter.defaults
         digests = []
         for name in layout.digests:
@@ -150,7 +158,10 @@ class CallArguments:
         return tuple(digests)
 
     def _compare(self, recorded: Fingerprint) -> Difference | None:
-        """Compare each argument. One that only one of the calls passes must have the value of its default."""
+        """Return the first argument that differs, or None.
+
+        An argument that only one of the two calls passes matches if it has the value of its default.
+        """
         defaults = {} if self._converter is None else self._converter.defaults
         for name in {**self._values, **recorded.digests}:
             if name not in self._values:
@@ -171,7 +182,8 @@ class CallArguments:
             return True
         if not self._traits.optional:
             return False
-        # An object with keys that were not fields is a mapping, or else a model that allows extra fields.
+        # The fingerprint does not say whether an object with other keys than fields was a mapping or a model that
+        # allows extra fields, so both are tried.
         for has_extras in (False, True):
             old = self._remove_new_fields(data, name, recorded, has_extras)
             if _digest(old) == recorded.digests[name]:
@@ -197,10 +209,11 @@ class CallArguments:
     def _remove_new_fields(self, data: Any, owner: str, recorded: Fingerprint, has_extras: bool) -> Any:
         """Return `data` without the optional fields that the recorded call did not have.
 
-        With `has_extras`, an object with unknown keys is taken for a model with extra fields, instead of a mapping.
+        `owner` names the argument or field that has the data, as in `_list_fields`. With `has_extras`, an object with
+        unknown keys is taken for a model with extra fields, instead of a mapping, whose keys are all kept.
         """
         if type(data) is list:
-            items = data[: recorded.lengths.get(owner)]
+            items = data[: recorded.lengths.get(owner)]  # A record that is an array has its new fields at the end.
             return [self._remove_new_fields(item, f"{owner}[]", recorded, has_extras) for item in items]
         if type(data) is not dict or owner not in recorded.fields:
             return data
@@ -217,12 +230,15 @@ class CallArguments:
     def _is_extension(self, data: dict[str, Any], keys: tuple[str, ...]) -> bool:
         """Return whether an object can have had these keys before it gained fields with defaults."""
         others = data.keys() - keys
-        if ALL in keys:
+        if ALL in keys:  # The recorded object had further keys that were not fields, so this one needs some too.
             return bool(others) and all(key in data or key == ALL for key in keys)
         return others <= self._traits.optional and all(key in data for key in keys)
 
     def _has_only_defaults(self, data: Any, old: Any, completed: Any) -> bool:
-        """Return whether `data` adds the same to `old` as its conversion does. A generated value can be anything."""
+        """Return whether everything that `data` adds to `old` is a default value.
+
+        `old` is `data` without its new fields, and `completed` is `old` with the defaults of these fields filled in.
+        """
         if type(old) is list:
             if type(completed) is not list or len(completed) != len(data) or completed[len(old) :] != data[len(old) :]:
                 return False
@@ -235,7 +251,8 @@ class CallArguments:
             if key in old:
                 if not self._has_only_defaults(item, old[key], completed[key]):
                     return False
-            # A function such as `list` only avoids a shared default, and always returns the same.
+            # A new field must have its default, unless a factory such as `uuid4` generates another one each time. An
+            # empty default comes from a factory such as `list`, which always returns the same, so it is compared.
             elif item != completed[key] and (key not in self._traits.generated or completed[key] in ([], {})):
                 return False
         return True

@@ -43,6 +43,7 @@ class WorkflowCache(Generic[T]):
         return None if entry is None else entry.item
 
     def add(self, task: TaskId, item: T, size_bytes: int, now: float) -> None:
+        """Cache a workflow in place of its previous entry, and evict workflows until the limits hold."""
         self.evict(task, "stale")
         self._entries[task] = _Entry(item, size_bytes, now)
         self.size_bytes += size_bytes
@@ -64,6 +65,7 @@ class WorkflowCache(Generic[T]):
             self._on_evict(task, self.take(task))
 
     def evict_idle(self, added_before: float) -> None:
+        """Evict the workflows that were added before a time. The entries are ordered by that time."""
         while self._entries:
             task, entry = next(iter(self._entries.items()))
             if entry.added_at >= added_before:

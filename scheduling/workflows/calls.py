@@ -29,6 +29,7 @@ class Trigger:
             self.callbacks.append(callback)
 
     def fire(self, position: int) -> None:
+        """Run the callbacks once. `position` must be positive, because 0 means that the trigger has not fired."""
         self.position = position
         callbacks = self.callbacks
         self.callbacks = []
@@ -61,7 +62,7 @@ class Call(Trigger):
     """Whether the code has asked for the result or the error, or has left a saga that undoes the call."""
     dependencies: tuple[TaskId, ...] = ()
     """The tasks whose failure would make this one fail."""
-    races: int = 0
+    race_callbacks: int = 0
     """How many of the callbacks belong to `quorate.as_completed`. They remain after the code has left its loop."""
     origin: Origin | None = None
     """The branch that has requested the call, in an async function."""

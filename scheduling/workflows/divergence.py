@@ -22,8 +22,9 @@ def describe_replacement(recorded: Called, new_calls: Sequence[Call]) -> str:
 
 
 def _describe_difference(recorded: Called, new: Call) -> str:
+    """Describe how the arguments of a new call differ from those of the recorded call of the same name."""
     difference = new.arguments.find_difference(recorded.fingerprint)
-    if difference is None:
+    if difference is None:  # The arguments are not the cause, so there is none to name.
         return f"requested {describe_call(new.record)}"
     if new.record.arguments != recorded.arguments:
         return f"requested {describe_call(new.record)}; the argument `{difference.name}` differs"

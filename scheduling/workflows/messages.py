@@ -94,20 +94,21 @@ class Messages:
 
     def deliver(self, name: str, position: int, cursor: int) -> None:
         """Queue a message that is not from the backlog, and wake the code that waits for it."""
-        if position in self._withdrawn:
+        if position in self._withdrawn:  # It was unread when the workflow ended, and the retry does not get it.
             return
         self._unread[name].append(position)
         if name in self._arrivals:
             self._arrivals.pop(name).fire(cursor)
 
     def rewind(self, raised: Raised, discarded_calls: Container[TaskId]) -> None:
-        """Apply a retry: remove the messages that the code must not read again."""
+        """Apply a retry: drop the withdrawn messages and those from discarded calls, and note the final replies."""
         self._final_replies.update(raised.replies)
         for position, entry in enumerate(self._entries):
             match event := entry.event:
                 case SignalsWithdrawn():
                     self._withdrawn.update(event.positions)
-                case Signalled() if event.child in discarded_calls:  # The call that replaces it sends the signal again.
+                # A child that the retry discards has sent this signal, and the child that replaces it will do so again.
+                case Signalled() if event.child in discarded_calls:
                     self._observations.ignore_signal(position)
         for name, backlog in self._unread.items():  # Nothing has been delivered yet, so no other message is queued.
             self._unread[name] = deque([position for position in backlog if position not in self._withdrawn])
@@ -126,7 +127,7 @@ class Messages:
         return unread[0] if unread else None
 
     def take(self, name: str) -> int:
-        """Remove the next message of a name, which the code has read or skipped, and return its position."""
+        """Remove the next message of a name, count it as read even if it was skipped, and return its position."""
         position = self._unread[name].popleft()
         self.read_counts[name] += 1
         self.read_bytes += len(encode(self._entries[position]))
@@ -163,7 +164,7 @@ class Messages:
     # --- Waiting ---
 
     def begin_wait(self, name: str, line: str = "") -> Trigger:
-        """Return a trigger that fires with the next message of a name."""
+        """Return a trigger that fires with the next message of a name, and prepare the record of the wait."""
         wait = self._identify_wait(name)
         self._waits[wait] = Called(wait, "signal", name, line=line[-TEXT_MAX:])
         return self._arrivals[name]
@@ -183,8 +184,8 @@ class Messages:
     def _identify_wait(self, name: str) -> TaskId:
         return ulid.derive(self._task, f"signal/{name}/{self.read_counts[name]}", self._seed)
 
-    def note_update(self, name: str) -> None:
-        """Note that the code uses a name for updates, so that `describe_waits` does not call it a signal."""
+    def mark_as_update_name(self, name: str) -> None:
+        """Make `describe_waits` call a wait for this name an update instead of a signal."""
         self._update_names.add(name)
 
     def describe_waits(self) -> list[str]:
@@ -212,10 +213,11 @@ class Messages:
         is_accepted = reply.rejection is None
         if recorded is None:
             self._write_buffer.add(reply)
+        # A final reply was given before a retry. Its caller has received it, so it stands whatever the code now does.
         elif is_accepted != (recorded.rejection is None) and reply.position not in self._final_replies:
             instead = "replied to it" if is_accepted else "rejected it"
             raise DivergenceError(f"the journal has {self.describe_reply(recorded)}, but the code {instead}")
-        # Like a call, an answer makes the errors final that the code has seen before it.
+        # A retry treats an answer like a call: it does not repeat a call whose error the code had seen before it.
         self.answers[reply.position] = Answer(self._count_request(), message.name)
 
     def describe_reply(self, reply: Replied) -> str:

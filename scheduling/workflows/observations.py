@@ -33,11 +33,11 @@ class Observations:
         self._records: dict[tuple[ObservedKind, str], list[Observed]] = {}
 
     def load(self, event: JournalEvent) -> None:
-        """Take note of the next committed entry."""
+        """Index the decision in the next committed entry, and note whether it proves that the code has run."""
         match event:
             case Called():
                 self.has_progress = True
-                self.accepted_names.clear()
+                self.accepted_names.clear()  # The workflow has got past the divergence that the operator accepted.
             case Observed():
                 # The records of one argument prove nothing, because the code may have rejected the next argument.
                 self.has_progress |= event.kind not in ("argument", "types")
@@ -49,7 +49,8 @@ class Observations:
                 self.skipped_signals.add(event.position)
             case Released() if event.accept:
                 self.accepted_names.add(event.accept)
-            case Retried():  # The code may have used random values in the cleanup that it now omits.
+            # The failed run may have used random values in a cleanup that the retry omits, which is no divergence.
+            case Retried():
                 self._records = {
                     (kind, name): records
                     for (kind, name), records in self._records.items()

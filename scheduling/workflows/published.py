@@ -23,6 +23,11 @@ class ObsoleteNamesError(Exception):
 
 
 class Publications:
+    """The values that one replay publishes, and the moments of those that earlier attempts have committed.
+
+    A *moment* identifies a call of `set`. Moments ascend, and are the same in every replay.
+    """
+
     def __init__(self) -> None:
         self.pending: dict[str, Publication] = {}
         """The latest value of each name, if it has yet to be committed."""
@@ -31,13 +36,13 @@ class Publications:
         self._committed: dict[str, Moment] = {}
         self._names: set[str] = set()
         """The names that the code has set in this replay."""
-        self._event = (0, 0)
+        self._last_event = (0, 0)
         """The `Replay.moment` at which the code has last set a value."""
-        self._counts: Counter[str] = Counter()
+        self._counts_since_event: Counter[str] = Counter()
         """How often the code has set each name since that event."""
 
     def set(self, name: str, value: bytes, event: tuple[int, int]) -> None:
-        """Queue a JSON value, unless a replay has repeated it.
+        """Queue a JSON value, unless an earlier attempt has committed this value of the name or a later one.
 
         `event` is the current `Replay.moment`.
 
@@ -53,18 +58,20 @@ class Publications:
         if len({name, *self._committed, *self._names}) > MAX_PUBLISHED_NAMES:
             raise self._describe_excess(name, event)
         self._names.add(name)
-        if event != self._event:
-            self._event = event
-            self._counts.clear()
-        self._counts[name] += 1
-        moment = (*event, self._counts[name], self._corrections)
+        if event != self._last_event:
+            self._last_event = event
+            self._counts_since_event.clear()
+        self._counts_since_event[name] += 1
+        moment = (*event, self._counts_since_event[name], self._corrections)
         if moment > self._committed.get(name, BEFORE_START):
             self.pending[name] = Publication(value, moment)
 
     def _describe_excess(self, name: str, event: tuple[int, int]) -> Exception:
+        """Return the error for a new name that exceeds the limit on the number of names."""
         problem = f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those"
-        # Unchanged code would have set these names again by now. If it has not, a deploy is to blame, and the workflow
-        # is held instead of failing.
+        # Unchanged code would by now have set every name that was committed at an earlier event. If it has not, a
+        # deploy is to blame, and the workflow is held instead of failing. `BEFORE_START` marks a name from before a
+        # restart, which the code need not set again.
         earlier = {each for each, moment in self._committed.items() if moment != BEFORE_START and moment[:2] < event}
         if obsolete := earlier - self._names:
             return ObsoleteNamesError(f"{problem} that it set before a deploy, such as {min(obsolete)}; reuse them")
@@ -75,7 +82,7 @@ class Publications:
         self._corrections += 1
 
     def on_committed(self, moments: Mapping[str, Moment]) -> None:
-        """Take note of the moments of committed values."""
+        """Note the moments of committed values. A value that the code has set again since then stays pending."""
         self._committed.update(moments)
         for name, moment in moments.items():
             if name in self.pending and self.pending[name].moment <= moment:

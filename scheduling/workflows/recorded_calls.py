@@ -49,11 +49,12 @@ class RecordedCalls:
         self._last_rounds[record.call] = record.round
         if not is_requested:
             self._unmatched[record.kind, record.name].setdefault(record.call, record)
-            self._indexes.pop((record.kind, record.name), None)
+            self._indexes.pop((record.kind, record.name), None)  # It lacks this record, and is rebuilt on demand.
         if record.kind == "task":
             self.unfinished_children.add(record.call)
 
     def load_outcome(self, outcome: Ended) -> None:
+        """Index an outcome. It replaces a rejection from an earlier round of the call, which a retry has repeated."""
         self.unfinished_children.discard(outcome.call)
         if outcome.result is not None:
             self.succeeded.add(outcome.call)
@@ -68,7 +69,11 @@ class RecordedCalls:
         self._cancelled.add(call)
 
     def rewind(self, raised: Raised, resume_timer: Callable[[Called], Called]) -> Set[TaskId]:
-        """Apply a retry: forget the calls that it discards, and prepare those that it repeats. Return the latter."""
+        """Apply a retry: forget the calls that it discards, and prepare those that it repeats. Return the latter.
+
+        A repeated call keeps its ID and gets the next round, which the journal lacks, so it is made again. A repeated
+        timer only gets a new due time from `resume_timer`.
+        """
         self.discarded.update(raised.discarded)
         self._unordered.update(raised.unordered)
         # A child that was still running at the failure may have succeeded since. It then keeps its result.
@@ -114,7 +119,10 @@ class RecordedCalls:
         return any(self._find_match(kind, name, arguments) for kind in ("step", "task", "detached", "send"))
 
     def take_match(self, kind: CallKind, name: str, arguments: CallArguments) -> Called | None:
-        """Remove and return the record of a request, or return None if the call is new."""
+        """Remove and return the record of a request, or return None if the call is new.
+
+        If it matches only because an operator has accepted other arguments for its name, also record those arguments.
+        """
         record = self._find_match(kind, name, arguments)
         if record is None:
             return None
@@ -129,11 +137,16 @@ class RecordedCalls:
         unmatched = self._unmatched["timer", "timer"]
         if call in unmatched:
             return unmatched.pop(call)
-        # The timer of a saga that runs again must not take the record of a parallel branch, whose time has passed.
+        # A retry runs a failed saga again with new timers. These must not take an `_unordered` record, which belongs to
+        # a parallel branch and whose time has passed.
         oldest = next((each for each in unmatched if each not in self._unordered), None)
         return None if oldest is None else unmatched.pop(oldest)
 
     def _find_match(self, kind: str, name: str, arguments: CallArguments) -> Called | None:
+        """Return the oldest unmatched record that has these arguments, or None.
+
+        Any arguments match if an operator has accepted a difference for the name.
+        """
         unmatched = self._unmatched[kind, name]
         oldest = next(iter(unmatched.values()), None)
         if oldest is None or name in self._observations.accepted_names or self._has_arguments(oldest, arguments):

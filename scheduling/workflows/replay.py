@@ -90,7 +90,7 @@ class Replay:
     # --- Loading ---
 
     def load(self, entries: Iterable[JournalEntry]) -> None:
-        """Add the next committed entries."""
+        """Add the next committed entries and index them. The code sees none of them until they are delivered."""
         for entry in entries:
             self.entries.append(entry)
             self.observations.load(entry.event)
@@ -123,6 +123,7 @@ class Replay:
         self.sagas.on_started(started.seed)
 
     def _load_call(self, record: Called) -> None:
+        """Index the record of a call, or of a wait for a signal."""
         self._requests_end = len(self.entries)
         if record.kind == "signal":
             self.messages.load_wait(record.call)
@@ -133,7 +134,10 @@ class Replay:
             self.calls.on_recorded(record.call)
 
     def _rewind(self, retried_ms: int) -> None:
-        """Undo the latest failure, as its `Raised` entry describes. The code has not started yet."""
+        """Apply the `Retried` entry that was just loaded: undo the latest failure, as its `Raised` entry describes.
+
+        A retry always causes a replay, so the code has not started yet.
+        """
         # A workflow that the cluster has ended, for example by a forced cancellation, has no such entry.
         failure = find_failure(self.entries[:-1]) or JournalEntry(retried_ms, Raised())
         raised = failure.event
@@ -143,25 +147,32 @@ class Replay:
         repeated = self.recorded.rewind(raised, partial(self.timers.resume, failed_ms=failure.at_ms))
         self.messages.rewind(raised, self.recorded.discarded)
 
-        voided = {*repeated, *raised.discarded}
+        undone = {*repeated, *raised.discarded}
         failed = [entry.event.call for entry in self.entries if isinstance(entry.event, Ended) and entry.event.error]
-        if voided.isdisjoint(failed):  # The body itself has failed, so only corrected code can get further.
+        # If the retry undoes no failed call, the body itself has failed, and only corrected code can get further. That
+        # code may publish another value at the same moment as the old code, and the new value must win.
+        if undone.isdisjoint(failed):
             self.publications.count_correction()
-        self._void_entries(voided, set(raised.unordered))
+        self._replace_with_ticks(undone, set(raised.unordered))
 
-    def _void_entries(self, voided: Collection[TaskId], unordered: Collection[TaskId]) -> None:
-        """Turn the entries that no longer apply into ticks, which neither deliver nor demand anything."""
+    def _replace_with_ticks(self, undone: Collection[TaskId], unordered: Collection[TaskId]) -> None:
+        """Replace the entries that a retry makes obsolete with ticks, so that the others keep their positions.
+
+        A tick only advances the clock. The `undone` calls lose their outcomes. The code need not request them or the
+        `unordered` calls at their old positions, nor repeat a reply that is final. The failure and any cancellation no
+        longer apply.
+        """
         for position, entry in enumerate(self.entries):
             match event := entry.event:
-                case Called():  # A wait for a signal may have been part of the cleanup.
-                    is_void = event.call in voided or event.call in unordered or event.kind == "signal"
+                case Called():  # A wait for a signal may belong to the failure's cleanup, which the code now omits.
+                    is_obsolete = event.call in undone or event.call in unordered or event.kind == "signal"
                 case Ended():
-                    is_void = event.call in voided
+                    is_obsolete = event.call in undone
                 case Replied():
-                    is_void = self.messages.is_reply_final(event.position)
+                    is_obsolete = self.messages.is_reply_final(event.position)
                 case _:
-                    is_void = isinstance(event, CancelRequested | Raised)
-            if is_void:
+                    is_obsolete = isinstance(event, CancelRequested | Raised)
+            if is_obsolete:
                 self.entries[position] = JournalEntry(entry.at_ms, Tick())
 
     # --- Delivering ---
@@ -169,7 +180,8 @@ class Replay:
     def start(self) -> None:
         """Deliver the entries up to `Started`, which must have been loaded.
 
-        A cancellation and the signals after it are postponed until the code waits, as they would be without a restart.
+        A restart copies a pending cancellation, and the signals that followed it, in front of `Started`. These entries
+        are postponed until the code waits, which is when it would have seen them without the restart.
         """
         for position, entry in enumerate(self.entries):
             self.cursor = self.position = position + 1
@@ -177,8 +189,10 @@ class Replay:
             event = entry.event
             if isinstance(event, Started):
                 return
-            is_cancellation = isinstance(event, CancelRequested | Tick)  # A retry has made a tick of a voided one.
-            if is_cancellation or (self._postponed and isinstance(event, Signalled)):
+            # A tick before `Started` is a cancellation that a retry has replaced. The signals after it must still be
+            # postponed, or the code would see them earlier than it did before the retry, and could take another path.
+            is_or_was_cancellation = isinstance(event, CancelRequested | Tick)
+            if is_or_was_cancellation or (self._postponed and isinstance(event, Signalled)):
                 self._postponed.append(position)
             else:
                 self._deliver(position)
@@ -190,7 +204,7 @@ class Replay:
         return self.cursor < len(self.entries) or bool(self._postponed)
 
     def advance(self) -> bool:
-        """Fire one timer or deliver one entry. Return False if every entry has been delivered.
+        """Deliver a postponed entry, or else fire a timer or deliver the next entry. Return False if none is left.
 
         Raises:
             DivergenceError: The next entry is a call that the code has not requested.
@@ -219,18 +233,18 @@ class Replay:
         entry = self.entries[position]
         match event := entry.event:
             case Ended() if (call := self.calls.by_id.get(event.call)) is not None:
-                if not call.has_fired:
+                if not call.has_fired:  # The first final outcome of a call stands.
                     self.calls.end(call, event, self.cursor)
-            case Ended(retry_ms=None):  # The code has not requested this call yet.
+            case Ended(retry_ms=None):  # This is the final outcome of a call that the code has not requested yet.
                 self.calls.keep_early_outcome(event.call, position)
-            case Signalled() if not event.backlog_number:
+            case Signalled() if not event.backlog_number:  # `load` has queued the signals of the backlog.
                 self.messages.deliver(event.name, position, self.cursor)
             case CancelRequested() if not self.cancellation.has_fired:
                 self._requests_at_cancellation = self.calls.request_count
                 self.cancellation.fire(self.cursor)
             case Released():
                 release = self.release
-                self.release = Trigger()
+                self.release = Trigger()  # A trigger fires only once, so the next release needs its own.
                 release.fire(self.cursor)
             case TimedOut():
                 self.calls.on_timed_out(event)
@@ -277,6 +291,7 @@ class Replay:
 
         Unread signals do not count, because a restart would not remove them. The limits ignore `Observed` entries.
         """
+        # The count continues from the previous call, so that each entry is encoded only once.
         start, count, size_bytes = self._measured
         for entry in self.entries[start : self.cursor]:
             if not isinstance(entry.event, Signalled | Observed):
@@ -285,7 +300,7 @@ class Replay:
         self._measured = self.cursor, count, size_bytes
         assert self.started is not None
         max_count, max_bytes = self.started.limits
-        count += self.messages.read_counts.total()
+        count += self.messages.read_counts.total()  # The loop has skipped all signals, so add those that were read.
         size_bytes += self.messages.read_bytes
         return max(count / max_count, size_bytes / max_bytes)
 
@@ -309,6 +324,7 @@ class Replay:
         if isinstance(entry.event, Replied):
             raise DivergenceError(f"the journal has {self.messages.describe_reply(entry.event)}, but the code {how}")
         assert isinstance(entry.event, Called)
+        # A call that the journal lacks has probably replaced the omitted one, and explains more than `how` does.
         if new_calls := self.calls.list_unrecorded():
             how = describe_replacement(entry.event, new_calls)
         elif self.calls.last_requested is not None:
@@ -320,7 +336,9 @@ class Replay:
         return any(isinstance(entry.event, Retried) for entry in self.entries[self.cursor :])
 
     def check_first_read(self, name: str) -> None:
-        """Check that the code may read a signal which no attempt has read. It would otherwise shift the later values.
+        """Check that the code may read a value of a signal which no attempt has read.
+
+        If a deploy has added this read, it would take a value that the old code has left for a later read.
 
         Raises:
             DivergenceError: An earlier attempt went on from here without reading it.
@@ -332,10 +350,13 @@ class Replay:
     def patched(self, name: str, seen: int = 0) -> bool:
         """Decide `quorate.patched`: return False if an earlier attempt has passed this place without the patch.
 
-        `seen` is the number of entries that the earlier attempts have processed.
+        The first decision about a name stands, and True is recorded for later replays. `seen` is the number of entries
+        that the earlier attempts have processed.
         """
         if name not in self._patches:
-            # An attempt that has only waited for a signal since then has left no call, but it has seen more entries.
+            # Later calls in the journal prove that old code has passed this place. If that code has only waited for a
+            # signal since, it has left no call, but it has seen more entries. After a retry, that count proves nothing,
+            # because it includes the path that failed.
             was_passed = self.position <= seen and not self._has_later_retry()
             has_later_calls = any(map(self._is_unrequested, self.entries[self.cursor :]))
             self._patches[name] = not was_passed and not has_later_calls
@@ -350,8 +371,10 @@ class Replay:
     ) -> Raised:
         """Describe how to retry the code, which has raised an exception that resulted from the calls in `causes`.
 
-        `handled_at` has the request counts at which the code was seen handling that exception.
-        The calls that the code has requested since it last blocked have not started, and are dropped.
+        A *request count* is the number of calls and answers that the code had made at some point. `handled_at` has the
+        counts at which the code was seen handling the exception. `random_marks` has the state of each random generator.
+
+        The steps and timers that the journal does not have yet are removed from the write buffer, and do not count.
         """
         self.write_buffer.drop_unrecorded_calls()
         requested = self.calls.by_id.values()
@@ -359,7 +382,8 @@ class Replay:
         calls = [call for call in requested if self.recorded.has_any_round(call) or call.id in detached]
         started = [call for call in calls if self.recorded.has_current_round(call) or call.id in detached]
 
-        # An error that the code has caught is final only once the code has gone on with another call or a reply.
+        # The failure begins where the code first saw a cause, handled the exception or was cancelled. It begins no
+        # later than the last call or reply: only by going on with one of these does the code make a caught error final.
         progress = [call.number for call in started if not call.record.compensates]
         progress += [answer.number for answer in self.messages.answers.values()]
         causes_seen_at = [call.observed_at for call in calls if call.id in causes]

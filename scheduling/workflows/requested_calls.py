@@ -59,7 +59,7 @@ class RequestedCalls:
         """The position of each outcome that the cursor has passed before the code requested its call."""
         self._children_without_result: dict[TaskId, Call] = {}
         """With this index, the end of a workflow finds its ignored children without visiting every call."""
-        self._watched: list[Iterable[Trigger]] = []
+        self._blocking_waits: list[Iterable[Trigger]] = []
         """What the code waits for in a blocking call or a race. Any other wait shows as a callback of its trigger."""
 
     # --- What the code does ---
@@ -67,12 +67,15 @@ class RequestedCalls:
     def request(
         self, kind: CallKind, name: str, arguments: CallArguments, line: str = "", *, compensates: bool = False
     ) -> Call:
-        """Return the recorded call with this name and these arguments, or queue a new one."""
+        """Return the recorded call with this name and these arguments, or queue a new one.
+
+        `line` is the place in the current code. It replaces the recorded one, which a deploy may have moved.
+        """
         line = line[-TEXT_MAX:]
         record = self._recorded.take_match(kind, name, arguments)
         if record is not None:
             return self._add(Call(replace(record, line=line)))
-        reserved = self._recorded.list_unmatched(kind, name)  # A later request may still match one of these.
+        reserved = self._recorded.list_unmatched(kind, name)  # A later request may match these, and needs their IDs.
         record = Called(
             self._derive_id(f"{kind}/{name}/{arguments.identity}", reserved),
             kind,
@@ -120,6 +123,7 @@ class RequestedCalls:
             self.queued_steps[record.call] = call  # If the journal has its outcome, `end` removes it before it starts.
         elif record.kind == "task" and record.call not in self._recorded.succeeded:
             self._children_without_result[record.call] = call
+        # After a retry, the code may request a call whose outcome the replay has already passed.
         if record.call in self._early_outcomes:
             self._postpone(self._early_outcomes.pop(record.call))
         if self._recorded.has_current_round(call):
@@ -143,10 +147,12 @@ class RequestedCalls:
             return
         call.is_cancelled = True
         self.observe(call)
+        # A step that waits for its next try is in no queue. It is queued so that the driver ends it at once.
         if call.record.kind == "step" and call.tries:
-            self.queued_steps[call.id] = call  # It may wait for its next try. The driver ends it instead.
+            self.queued_steps[call.id] = call
             return
-        # The driver ends a step or a queued child itself. The record of a timer shows readers that it is not pending.
+        # The record makes the cluster cancel a submitted child, and shows readers that a timer is not pending. A step
+        # or a queued child needs none, because the driver ends it itself.
         needs_record = call.record.kind == "timer" or call.id in self._recorded.unfinished_children
         if needs_record and not self._recorded.has_cancellation(call):
             self._write_buffer.add(CallCancelled(call.id))
@@ -158,10 +164,10 @@ class RequestedCalls:
 
     def watch(self, triggers: Iterable[Trigger]) -> None:
         """Note that the code waits for some triggers, until it passes the same collection to `unwatch`."""
-        self._watched.append(triggers)
+        self._blocking_waits.append(triggers)
 
     def unwatch(self, triggers: Iterable[Trigger]) -> None:
-        self._watched.remove(triggers)
+        self._blocking_waits.remove(triggers)
 
     # --- Entries that are loaded ---
 
@@ -186,12 +192,13 @@ class RequestedCalls:
             self.queued_steps[call.id] = call
 
     def end(self, call: Call, outcome: Ended, position: int) -> None:
-        """Deliver the outcome of a call, or that of one try of a step."""
+        """Deliver the outcome of a call. If it has `retry_ms`, it ends only one try of a step, and another follows."""
         call.timeout = None
         self.queued_steps.pop(outcome.call, None)
         if outcome.retry_ms is None:
             call.outcome = outcome
-            if not call.record.compensates:  # An operator can have a failed compensation repeated.
+            # Free the payload, except that of a compensation, which an operator can have repeated if it has failed.
+            if not call.record.compensates:
                 call.payload = None
             call.fire(position)
             return
@@ -206,7 +213,10 @@ class RequestedCalls:
         self._early_outcomes[call] = position
 
     def on_timed_out(self, timeout: TimedOut) -> None:
-        """Mark the step that has timed out. If the whole attempt has, mark every step that it may have been running."""
+        """Mark the step that has timed out. A timeout without a call is that of the whole attempt.
+
+        The attempt may have been running any queued step, so all are marked, except those with a timeout of their own.
+        """
         for step in self.queued_steps.values():
             has_own_timeout = step.timeout is not None and step.timeout.call is not None
             if timeout.call == step.id or (timeout.call is None and not has_own_timeout):
@@ -279,16 +289,18 @@ class RequestedCalls:
         unfinished = self._recorded.unfinished_children
         if self.queued_children:  # A child that has not been submitted yet takes the place of whichever one ends.
             return set(unfinished)
-        watched = set(itertools.chain(*self._watched))
+        watched = set(itertools.chain(*self._blocking_waits))
         children = [self.by_id[child] for child in unfinished]
-        return {call.id for call in children if call in watched or len(call.callbacks) > call.races}
+        # The callbacks of `as_completed` remain after the code has left its loop, so they do not prove a wait.
+        return {call.id for call in children if call in watched or len(call.callbacks) > call.race_callbacks}
 
     def list_ignored_children(self) -> list[TaskId]:
         """List the children that have failed or may still fail, and whose error the code has not taken care of."""
         children = [call.id for call in self._children_without_result.values() if not call.is_cancelled]
         if not children:
             return []
-        # Reading the outcome of `b.submit(a_handle)` also shows the failure of `a`. A dependency is the older call.
+        # Reading the outcome of `b.submit(a_handle)` also shows the failure of `a`, so it handles both. A dependency is
+        # always the older call, so one pass from the newest call finds the indirect ones too.
         handled: set[TaskId] = set()
         for call in sorted(self.by_id.values(), key=lambda call: call.number, reverse=True):
             if call.is_read or call.id in handled:
@@ -296,7 +308,10 @@ class RequestedCalls:
         return [child for child in children if child not in handled]
 
     def find_missing_child(self) -> Ended | None:
-        """Return the rejection of a child that exceeded a limit, or of whose rejection the code has not learned."""
+        """Return the rejection of a child that must fail the workflow although its code has returned, or None.
+
+        That is a child whose error the code has not read, or one that exceeded a limit, even if the code caught that.
+        """
         for ended in self._recorded.list_rejections():
             call = self.by_id.get(ended.call)
             if call is not None and not call.is_cancelled and (ended.rejection == "limit" or not call.is_read):

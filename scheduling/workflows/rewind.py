@@ -129,6 +129,7 @@ class FailedRun:
 
 def plan_rewind(run: FailedRun) -> Raised:
     """Return the journal entry that tells a retry what to do with each call."""
+    # A saga that compensated before the error belongs to an earlier failure, which the code has handled.
     sagas = [block for block in run.compensated if block.compensated_at >= run.error_at]
     first_saga = min(sagas, key=lambda block: block.number, default=None)
     point = run.error_at if first_saga is None else first_saga.entered_at
@@ -163,9 +164,10 @@ def _is_reaction(call: Call, error_at: int) -> bool:
 
 def _must_repeat(call: Call, run: FailedRun) -> bool:
     """Return whether a call has no result, and nothing that the retry keeps depends on that."""
+    # The workflow never receives the result of a detached task, so the lack of one is no failure.
     if call.record.kind == "detached" or call.id in run.succeeded:
         return False
-    if call.record.compensates:  # The operator has skipped it.
+    if call.record.compensates:  # The code gets past a failed compensation only if an operator has skipped it.
         return False
     if call.record.kind == "timer" and call.has_fired:
         return call.id in run.causes  # Only the timeout that has failed the workflow starts again.
@@ -185,7 +187,8 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     failed = [call for call in calls if call in in_sagas or call.id in run.causes]
     first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
-    # If a saga repeats a completed call, the retry needs the operator's choice anyway, and the pairs may be wrong.
+    # A compensation is *idle* if its call had no effect. These are omitted if the retry repeats a completed call,
+    # because it then needs the operator's choice anyway, and calls may be paired with the wrong compensations.
     idle = [] if repeats else [undo for block in sagas for undo in block.list_idle_compensations(run.may_have_effect)]
     return RetryPoint(
         call=first_calls[0].record.name if first_calls else "",

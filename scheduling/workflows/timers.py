@@ -18,6 +18,8 @@ from quorate.scheduling.workflows.calls import Call
 
 
 class Timers:
+    """The clock of one replay, and a heap of the calls that wait for a time."""
+
     def __init__(self) -> None:
         self.now_ms = 0
         """The workflow's clock, as Unix time."""
@@ -26,13 +28,16 @@ class Timers:
         self._heap: list[tuple[int, int, Call]] = []
         """The due time, a number that breaks ties, and the call. A cancelled call stays until it reaches the top."""
         self._numbers = itertools.count()
-        self._retried_ms = 0
+        self._pending_retry_ms = 0
         """The time of the latest retry until its entry is delivered, and otherwise 0."""
         self._started_ms: dict[TaskId, int] = {}
         """When each recorded timer has started, plus the time for which retries have paused it."""
 
     def set_clock(self, at_ms: int) -> None:
-        """Follow the timestamp of the next entry. A small step back is ignored."""
+        """Follow the timestamp of the next entry.
+
+        A small step back is ignored. A large one means that the cluster's clocks were corrected, and moves the timers.
+        """
         setback_ms = self.now_ms - at_ms
         if setback_ms <= 0:
             self.now_ms = at_ms
@@ -46,7 +51,7 @@ class Timers:
 
     @property
     def next_due_ms(self) -> int | None:
-        """The Unix time of the next timer or retry of a step."""
+        """The Unix time of the next timer or retry of a step, or None. Cancelled calls are dropped on the way."""
         while self._heap:
             due_ms, _, call = self._heap[0]
             if not call.is_cancelled:
@@ -78,7 +83,7 @@ class Timers:
 
     def rewind(self, entries: Iterable[JournalEntry], retried_ms: int) -> None:
         """Prepare for `resume`, when a `Retried` entry has been loaded after `entries`."""
-        self._retried_ms = retried_ms
+        self._pending_retry_ms = retried_ms
         for entry in entries:
             if isinstance(entry.event, Called) and entry.event.kind == "timer":
                 self._started_ms[entry.event.call] = entry.at_ms
@@ -89,7 +94,7 @@ class Timers:
         # failed with a timeout would otherwise fail again at once.
         was_pending = record.due_ms > failed_ms
         paused_since_ms = failed_ms if was_pending else self._started_ms[record.call]
-        paused_ms = max(0, self._retried_ms - paused_since_ms)
+        paused_ms = max(0, self._pending_retry_ms - paused_since_ms)
         self._started_ms[record.call] += paused_ms
         return replace(record, due_ms=min(record.due_ms + paused_ms, MAX_MS))
 
@@ -99,9 +104,9 @@ class Timers:
         After a retry, the code may start a timer while its clock still shows the time before the failure. Such a timer
         counts from the retry, or it could expire as soon as the `Retried` entry is delivered.
         """
-        paused_ms = max(0, self._retried_ms - self.now_ms)
+        paused_ms = max(0, self._pending_retry_ms - self.now_ms)
         return max(0, min(due_ms + paused_ms, MAX_MS))
 
     def on_retry_delivered(self, retried_ms: int) -> None:
-        if retried_ms == self._retried_ms:  # Otherwise, the journal has a later retry.
-            self._retried_ms = 0
+        if retried_ms == self._pending_retry_ms:  # Otherwise, the journal has a later retry.
+            self._pending_retry_ms = 0
