@@ -149,12 +149,17 @@ class ChildHandle(_HandleInBody):
         return self.done() and isinstance(self.exception(), TaskCancelledError)
 
     def cancel(self, reason: str = "") -> bool:  # noqa: ARG002 - the signature of `Handle.cancel`
+        """Request the cancellation of the call. Return False if it has already ended in another way."""
         self._workflow.check_active()
         self._workflow.replay.calls.cancel(self._call)
         return not self._call.has_fired or self.cancelled()
 
     def exception(self, timeout: Duration | None = None) -> QuorateError | None:
-        """Wait for the call, and return its error. An outcome with neither result nor error is a cancellation."""
+        """Wait for the call, and return its error, or None if it has succeeded.
+
+        An outcome with neither result nor error is a cancellation. The outcome then counts as read, so a failure is not
+        reported as ignored, and a retry knows that the code may depend on it.
+        """
         if not self.done():
             self._workflow.require_sync("`handle.result()`", "`await handle`")
             with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
@@ -170,7 +175,7 @@ class ChildHandle(_HandleInBody):
     def result(self, timeout: Duration | None = None) -> Any:
         if (error := self.exception(timeout)) is not None:
             raise error
-        is_replaying = self._workflow.is_replaying  # It is always false outside the body.
+        is_replaying = self._workflow.is_replaying  # Read it now, because it is false in the block below.
         with self._workflow.outside_body():
             return self._workflow.values.read_result(self._call, self._converter, is_replaying=is_replaying)
 
@@ -267,10 +272,10 @@ class Body:
         """The failed reads of attributes that a deploy has added to the class of a recorded error."""
 
     def find_generator(self, kind: Literal["random", "uuid"]) -> Random:
-        """Return the generator behind `Context.random` or `Context.uuid`."""
+        """Return the generator behind `Context.random` or `Context.uuid`, which repeats its values in every replay."""
         if not self.is_in_body or find_restoration() is not None:
-            # The caller is the default factory of a field. Its value is recorded, so a replay does not call it again,
-            # and it must not advance the body's own sequence.
+            # A value is being converted, so the caller is the default factory of a field. Its value is recorded, so a
+            # replay does not call it again, and it must not advance the body's own sequence.
             return SystemRandom()
         if kind not in self._streams:
             self._streams[kind] = RandomStream(self.replay, kind)
@@ -285,7 +290,8 @@ class Body:
             stream.check()
         while self._new_attribute_reads:
             call, missing = self._new_attribute_reads.pop(0)
-            # After `hasattr`, or `getattr` with a default, the traceback has only the frame that raised the error.
+            # Only an error that has reached the code counts. If `hasattr`, or `getattr` with a default, has caught it,
+            # the traceback has only the frame that raised it.
             if missing.__traceback__ is not None and missing.__traceback__.tb_next is not None:
                 raise DivergenceError(
                     f"the code reads the attribute `{missing.name}` of the error of {describe_call(call.record)}, "
@@ -335,7 +341,7 @@ class Body:
             )
         if self.has_ended:
             raise asyncio.CancelledError  # This is a background task that the function has left behind.
-        if self.execution.outcome is not None:
+        if self.execution.outcome is not None:  # The function is unwinding, and its cleanup must record nothing.
             self.execution.unwind(self.execution.outcome)
 
     def require_sync(self, operation: str, advice: str) -> None:
@@ -352,7 +358,7 @@ class Body:
         With `is_blocking`, the function is in a synchronous call, so it waits on its thread instead.
         """
         self.check_active()
-        self._polls.clear()
+        self._polls.clear()  # The function really waits, so its earlier polls were no busy wait.
         self.is_blocking = is_blocking
         with self.outside_body():
             self.check_reads()
@@ -390,6 +396,8 @@ class Body:
         except NoRoomError:
             self.execution.unwind(NO_ROOM)
         except ValueLostError as error:
+            # If this peer has lost its lease, the value may only be out of its reach. The attempt then ends without
+            # holding the workflow.
             self.execution.context.give_up_if_lost()
             self.execution.check_active()
             self.execution.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
@@ -419,6 +427,7 @@ class Body:
 
     def restore_error(self, call: Call, error: TaskError) -> QuorateError:
         """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
+        # The cluster has rejected such a call, so its error is that of a client, and not one of the application.
         if call.record.kind in ("find", "send"):
             return restore_rejection(call, error)
         fields = self._keep_first_wording(call, error).to_fields()
@@ -429,7 +438,10 @@ class Body:
         return make_task_error(call.id, fields, functools.partial(self._note_new_attribute, call))
 
     def _keep_first_wording(self, call: Call, error: TaskError) -> TaskError:
-        """Return an error in the words in which the workflow first saw it, even if this release has other words."""
+        """Return an error in the words in which the workflow first saw it, even if this release has other words.
+
+        Only an error that the cluster stores as a code can change its words. The first call records them.
+        """
         assert call.outcome is not None
         name = str(call.position - 1)  # This is the position of the `Ended` entry.
         if recorded := self.replay.observations.find("message", name):
@@ -444,7 +456,10 @@ class Body:
             self._new_attribute_reads.append((call, missing))
 
     def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
-        """Block until one of the triggers has fired. Unless the wait is shielded, raise `Cancelled` once."""
+        """Advance the replay until one of the triggers has fired.
+
+        Unless the wait is shielded, the workflow's cancellation interrupts it. That happens only once in a function.
+        """
         self.check_active()
         self.replay.calls.watch(triggers)
         try:
@@ -466,7 +481,8 @@ class Body:
         """End the function for a restart, or raise a cancellation that the previous run has passed on.
 
         A cancellation is delivered only at a wait, so a function that always restarts without waiting would never see
-        it. Such a function may go on while it reads the signals that precede the cancellation, up to a limit.
+        it. A run that has read a signal may still restart, because further signals may precede the cancellation, but
+        only up to `MAX_CANCELLED_RESTARTS` times.
         """
         request = self.replay.early_cancellation
         has_read_signals = bool(self.replay.messages.read_counts)
@@ -493,7 +509,7 @@ class Body:
                 try:
                     await self.until(trigger)
                 except asyncio.CancelledError as caught:
-                    self.check_active()
+                    self.check_active()  # A function that has ended or is unwinding must not wait again.
                     cancellation = caught
         if cancellation is not None:
             raise cancellation
@@ -514,7 +530,7 @@ class Body:
                 timer = self._start_timer(due_ms)
             if timer is not None:
                 self.block(trigger, timer)
-            elif due_ms is None:
+            elif due_ms is None:  # Otherwise, the trigger has fired or the time is already over.
                 self.block(trigger)
             if not trigger.has_fired:
                 self.count_poll(problem)  # A loop with a timeout of 0 never blocks.
@@ -554,6 +570,7 @@ class Body:
         """Check a call and copy its arguments. Return a function that requests the call and returns its handle.
 
         The two are separate because a compensation, or a call in a coroutine, is requested later than it is written.
+        `step` is the handler of an inline step, or None for a task. `compensates` marks the compensation of a saga.
         """
         self.check_active()
         self.check_awaited()
@@ -573,6 +590,7 @@ class Body:
         normalized = normalize_request(request)
         args = normalized.get("args") or {}
         arguments = self._identify_arguments(args, converter)
+        # These are the tasks whose failure would fail this one, so that reading its outcome also shows theirs.
         dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
         if step is None:
             payload: Any = ChildPayload(copy.deepcopy(request), isolate_variables())
@@ -586,7 +604,8 @@ class Body:
             call.dependencies = dependencies
             call.is_read = compensates  # The saga reads the outcome.
             call.handles_error = handles_error
-            if kind == "detached":  # If it is a duplicate, only its key leads to the task that exists.
+            # If a detached task is a duplicate, no task gets its ID, so signals go to its key if it has one.
+            if kind == "detached":
                 return ExternalHandle(self, call.id, ExternalPayload(_find_address(request) or call.id))
             return ChildHandle(self, call, converter)
 
@@ -602,10 +621,14 @@ class Body:
     def _request(
         self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
     ) -> Call:
-        """Request a call. Unless it is detached, it belongs to the running branch and its sagas."""
+        """Request a call, and add it to the open sagas for a retry.
+
+        Unless it is detached, the running branch tracks it too, and a saga that fails cancels it.
+        """
         self.check_active()
+        # A branch whose cancellation has waited for its cleanup must not start new work, but may still compensate.
         if self.loop is not None and not compensates:
-            self.loop.branches.check_due()
+            self.loop.branches.raise_if_stop_due()
         try:
             call = self.replay.calls.request(kind, name, arguments, line, compensates=compensates)
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
@@ -623,7 +646,10 @@ class Body:
         return call
 
     def _note_handled_error(self) -> bool:
-        """Return whether the code is handling an exception. If that later fails the workflow, a retry must know."""
+        """Return whether the code is handling an exception, and note in it how many requests the code had made.
+
+        If the exception later fails the workflow, that number tells a retry which calls were only a reaction to it.
+        """
         error = sys.exception()
         if error is not None:
             # The note is in the exception, because a reference to it would keep its frames for the whole workflow.
@@ -646,6 +672,7 @@ class Body:
     def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
         """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
         start = self.prepare(request, handler if is_step else None)
+        # The body is synchronous, so a running event loop is one that its own code has started.
         if self.loop is None and asyncio._get_running_loop() and handler.is_async:
             raise TypeError(
                 f"the workflow {self.handler.name} cannot call {handler.name} inside `asyncio.run`; "
@@ -653,12 +680,14 @@ class Body:
             )
         if self.loop is not None and handler.is_async:
             return self._create_coroutine(handler.name, start)
+        # An async body may block only on a synchronous step. For a task, it can await a handle instead.
         if not is_step:
             name = getattr(handler.function, "__name__", "f")
             self.require_sync(f"calling the synchronous task {handler.name}", f"`await {name}.submit(...)`")
         return self._start_and_block(start)
 
     def _create_coroutine(self, name: str, start: Callable[[], ChildHandle]) -> Any:
+        """Return a coroutine that requests a call and awaits it. Track it, to detect a missing `await`."""
         coroutine: Any = self._start_and_await(start)
         self._last_coroutine = id(coroutine), f"{name} at {find_source_line()}"
         coroutine.__qualname__ = name  # Python names it if it is never awaited.
@@ -695,7 +724,10 @@ class Body:
             self._unawaited_call = f"{coroutine.__qualname__} at {find_source_line()}"
 
     def check_awaited(self) -> None:
-        """Raise an error if the function has discarded a call at once, for which Python would only print a warning."""
+        """Raise `TypeError` if the function has discarded a call without `await`, of which Python would only warn.
+
+        This also stops watching the latest coroutine, which the function has evidently kept.
+        """
         call = self._unawaited_call
         self._unawaited_call = ""
         self._last_coroutine = None
@@ -725,7 +757,7 @@ class Body:
         return self._call_external("find", handler, CallArguments(dict(keys)), payload)
 
     def send_signal(self, recipient: ExternalPayload, signal: SignalDefinition | str, value: Any, key: str) -> Any:
-        """Signal a workflow. In an async body, return a coroutine that does so."""
+        """Signal a workflow, or return a coroutine that does so in an async body. `key` must be empty."""
         if key:
             raise TypeError("key: a signal from the body of a workflow is sent exactly once; omit the idempotency key")
         if not isinstance(signal, str):
@@ -779,11 +811,15 @@ class Body:
     # --- Signals and races ---
 
     def _has_unread(self, signal: SignalDefinition) -> bool:
-        """Return whether a signal has an unread value, without converting it. This may block to load the backlog."""
+        """Return whether a signal has an unread value, without converting it. This may block to load the backlog.
+
+        Every read of a signal and every wait for one passes through here, so this also notes two facts for the status
+        of the workflow: that the name belongs to an update, and that the workflow has not declared it.
+        """
         self.check_active()
         if signal._is_update:
-            self.replay.messages.note_update(signal.name)
-        if signal not in self.handler.declared_signals:
+            self.replay.messages.mark_as_update_name(signal.name)
+        if signal not in self.handler.declared_signals:  # Once it is reported, peers accept any value for the name.
             self.execution.report.undeclared_signals[signal.name] = None
         if self.execution.driver.journal.needs_backlog(signal.name):
             with self.outside_body():
@@ -798,6 +834,7 @@ class Body:
             return self.values.find_signal(signal, self.execution.load_backlog)
 
     def get_signal(self, signal: SignalDefinition, timeout: Duration | None) -> Any:
+        """Block until a signal has a valid value, and read it. Raise `TimeoutError` if the timeout ends first."""
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
@@ -839,12 +876,14 @@ class Body:
             self.diverge(error)
 
     def publish(self, name: str, value: bytes) -> None:
+        """Publish a JSON value. If only the names of earlier code make it exceed the limit, hold the workflow."""
         try:
             self.replay.publications.set(name, value, self.replay.moment)
         except ObsoleteNamesError as error:
             self.diverge(DivergenceError(str(error)))
 
     def gather(self, handles: Sequence[ChildHandle], timeout: Duration | None) -> list[Any]:
+        """Return the results of the handles in their order, or raise the first error in that order."""
         self.require_sync("`quorate.gather`", "`await asyncio.gather(*handles)`")
         results = []
         with self.timeout(timeout, "the tasks did not finish") as wait:
@@ -877,7 +916,8 @@ class Body:
         for _ in items:
             while (item := race.take()) is None:
                 with race.watch() as change:
-                    async with asyncio.timeout_at(deadline):  # It must not span the `yield`.
+                    # A timeout around the `yield` would cancel the caller's own code, so each wait has its own.
+                    async with asyncio.timeout_at(deadline):
                         await self.until(change)
             yield item
 
@@ -890,7 +930,8 @@ class Body:
                 race.add_call(item, item._handle._call)
             elif asyncio.isfuture(item):
                 race.add_future(item)
-            elif not isinstance(item, HasOutput) and hasattr(item, "_workflow"):  # `Signal` is in a higher layer.
+            # This module cannot import `Signal`. Apart from the handles, only a signal has this attribute.
+            elif not isinstance(item, HasOutput) and hasattr(item, "_workflow"):
                 race.add_signal(item)
             else:
                 raise TypeError(
@@ -906,7 +947,7 @@ class Body:
         self.check_active()
         block = self.replay.sagas.enter(self.replay.calls.request_count)
         for stream in self._streams.values():
-            stream.follow_seed()
+            stream.follow_seed()  # A saga that a retry runs again may need new random values.
         block.random_marks = self._read_random_marks()
         saga = OpenSaga([], block)
         SAGAS.set((*SAGAS.get(), saga))
@@ -915,18 +956,23 @@ class Body:
     def exit_saga(
         self, saga: OpenSaga, starts: Sequence[Callable[[], ChildHandle]], raised: BaseException | None
     ) -> Iterator[Trigger]:
-        """After an exception, end what was started and compensate in reverse. The caller must wait for each trigger."""
+        """Leave a saga. After an exception, end what it has started, and run its compensations in reverse order.
+
+        `starts` has a function that requests each compensation. The caller must wait for each trigger that is yielded.
+        """
         SAGAS.set(tuple([each for each in SAGAS.get() if each is not saga]))
+        # Neither an unwinding nor a restart is a failure, although both arrive as exceptions.
         if raised is None or not self.is_active or find_restart(raised):
             return
         self.check_error(raised)
-        vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
+        vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)  # See `_note_handled_error`.
         yield from self._end_started_work(saga)
         if starts:
             self.replay.sagas.begin_compensation(saga.block, self.replay.calls.request_count)
         for start in reversed(starts):
             yield from self._compensate(saga, start()._call, raised)
-        self._check_cancellation()  # It would otherwise interrupt the cleanup that follows.
+        # A cancellation that has arrived meanwhile is raised now, or it would interrupt the cleanup after the saga.
+        self._check_cancellation()
 
     def _end_started_work(self, saga: OpenSaga) -> Iterator[Trigger]:
         """End the branches and calls of a failed saga, so that no compensation overtakes the call that it undoes."""
@@ -937,13 +983,14 @@ class Body:
         for call in calls:
             self.replay.calls.cancel(call)
             self.replay.calls.observe(call)  # If the code goes on after the saga, a retry must not repeat this call.
-            call.is_read = True
+            call.is_read = True  # The saga has dealt with the call, so its failure is not reported as ignored.
         yield from calls
 
     def _compensate(self, saga: OpenSaga, call: Call, raised: BaseException) -> Iterator[Trigger]:
         """Wait for one compensation. If it fails, wait for an operator, who has it repeated or skipped."""
         saga.block.add(call)
-        saga.block.compensations.insert(0, call)
+        saga.block.compensations.insert(0, call)  # They run in reverse, but are listed in the order of registration.
+        # If a deploy has made the saga fail, this new call diverges from the journal. Its cause then explains why.
         if not self.replay.recorded.has_current_round(call):
             described = pass_on_error(raised)
             call.cause = f"{described.type}: {described.message}" if described.message else described.type

@@ -1,7 +1,9 @@
 """The asyncio tasks of a body, and the rule that ends them with the function or with a failed saga.
 
 A *branch* is an asyncio task of the body. An *ending* cancels a set of branches and waits for them. A branch is
-*cleaning up* while it handles a cancellation, for example in a `finally` block. DESIGN.md explains the rule.
+*cleaning up* while it handles a cancellation, for example in a `finally` block. To *stop* a branch is to cancel it for
+an ending. The stop is *due* while the ending waits for such a cleanup. If the function has returned, the stopped
+branches *spare* the child tasks that they await, which run on. DESIGN.md explains the rule.
 
 Invariants:
 - An ending acts only when no callback is ready, and before the next event is delivered. It is thus deterministic, and
@@ -38,7 +40,7 @@ class Branch(asyncio.Task[Any]):
         """How many branches had ended before this one."""
         creator = branches.current
         self.origin: Origin = Origin(None if creator is None else creator.origin, branches.replay.calls.request_count)
-        self.is_due = False
+        self.is_stop_due = False
         """Whether an ending will cancel the branch as soon as its cleanup is over."""
         self.is_stopped = False
         """Whether an ending has cancelled the branch. All that it does from then on is cleanup."""
@@ -49,7 +51,7 @@ class Branch(asyncio.Task[Any]):
         self._branches = branches
         self._is_part_of_cleanup = False
         """Whether the cleanup of another branch has started this one, directly or not."""
-        self._handled = 0
+        self._handled_cancellations = 0
         """How many of the requests that `cancelling` counts the branch has finished handling."""
         self._is_just_stopped = False
         """Whether the branch has not waited again since an ending cancelled it."""
@@ -59,10 +61,10 @@ class Branch(asyncio.Task[Any]):
         """The cancellation by an ending, until the application's code has received it."""
         self._spares_children = False
         """Whether the cancellation that the branch is receiving leaves the children that it awaits running."""
-        self._spared: list[Call] = []
-        self._dependents: list[Branch] = []
+        self._spared_children: list[Call] = []
+        self._passed_stop_to: list[Branch] = []
         """The branches to which this one has passed on its cancellation by an ending."""
-        self._is_unwanted = False
+        self._is_cancelled_by_application = False
         """Whether the application has cancelled the branch too, after the ending."""
         super().__init__(*args, **kwargs)
 
@@ -75,29 +77,34 @@ class Branch(asyncio.Task[Any]):
 
     @property
     def is_cleaning_up(self) -> bool:
-        return self.is_stopped or self.cancelling() > self._handled
+        return self.is_stopped or self.cancelling() > self._handled_cancellations
 
     def observe(self) -> None:
-        """Update the state of the running branch. Only now can it be seen which exception the branch is handling."""
+        """Decide whether the running branch is still cleaning up, when it is about to wait or to start something.
+
+        That depends on the exception that it is handling, which is visible only while the branch runs.
+        """
+        # These two apply only while a stop travels up the branch's stack, which is over by now.
         self._is_just_stopped = False
         self._spares_children = False
         if self._stop_error is not None:
             self._check_stop_error(self._stop_error)
         if not (_is_handling_cancellation() or _is_kept_by_asyncio(self._cancel_error)):
             # The branch has caught its cancellations and has gone on, so a later ending must cancel it again.
-            self._handled = self.cancelling()
+            self._handled_cancellations = self.cancelling()
             self._cancel_error = None
         if not (self.is_cleaning_up or self._is_part_of_cleanup):
             self.cleanup.clear()
 
     def add(self, started: "Branch | Call") -> None:
-        """Note a branch or call that this branch has started."""
+        """Note a branch or call that this branch has started. If it is part of a cleanup, no ending cancels it."""
         is_cleanup = self.is_cleaning_up or self._is_part_of_cleanup
         if is_cleanup:
             self.cleanup.append(started)
         if isinstance(started, Branch):
             started._is_part_of_cleanup = is_cleanup
-            started.is_due = self.is_due and not self.is_cleaning_up
+            # A branch that is about to be stopped passes that on, unless it has created the new one for its cleanup.
+            started.is_stop_due = self.is_stop_due and not self.is_cleaning_up
 
     def stop(self, *, spares_children: bool = False) -> None:
         """Cancel the branch for an ending."""
@@ -115,29 +122,32 @@ class Branch(asyncio.Task[Any]):
     def _check_stop_error(self, error: BaseException) -> None:
         """Repeat a cancellation that asyncio has dropped, as a `TaskGroup` does if one of its tasks has failed."""
         assert error.__traceback__ is not None
-        catcher = error.__traceback__.tb_frame
+        catcher = error.__traceback__.tb_frame  # A traceback starts at the frame that has caught the exception.
         if not _is_in_asyncio(catcher):  # The application has received it.
             self._stop_error = None
         elif not _is_kept_by_asyncio(error):
             self._stop_error = None
             self.is_stopped = False
-            self.is_due = True
+            self.is_stop_due = True
 
     def spare(self, call: Call) -> bool:
         """Return whether a call runs on although this branch's wait for it was cancelled."""
-        is_spared = self._spares_children and not self._is_unwanted and call.record.kind == "task"
+        is_spared = self._spares_children and not self._is_cancelled_by_application and call.record.kind == "task"
         if is_spared:
-            self._spared.append(call)
+            self._spared_children.append(call)
         return is_spared
 
     def cancel_spared(self) -> None:
-        """Cancel the children that cancelling this branch would have reached, if an ending had not come first."""
-        if self._is_unwanted or not self.is_stopped:
+        """Cancel the children that a stop has spared, because the application has now cancelled the branch too.
+
+        This includes the children of the branches to which the stop was passed on.
+        """
+        if self._is_cancelled_by_application or not self.is_stopped:
             return
-        self._is_unwanted = True
-        for call in self._spared:
+        self._is_cancelled_by_application = True
+        for call in self._spared_children:
             self._branches.replay.calls.cancel(call)
-        for branch in self._dependents:
+        for branch in self._passed_stop_to:
             branch.cancel_spared()
 
     def cancel(self, msg: Any = None) -> bool:
@@ -152,10 +162,12 @@ class Branch(asyncio.Task[Any]):
         if not caller.is_stopped:  # The application itself wants this branch to end.
             self.cancel_spared()
             return super().cancel(msg)
-        caller._dependents.append(self)
-        if caller._is_unwanted:
+        # The caller is a stopped branch. If the application cancels it too, that must reach this branch's children.
+        caller._passed_stop_to.append(self)
+        if caller._is_cancelled_by_application:
             self.cancel_spared()
-        # After False, a branch that awaits this one receives its own cancellation when this one has ended.
+        # The ending stops a guarded branch itself. If this returns False, asyncio delays the cancellation of a branch
+        # that awaits this one until this one has ended.
         return self not in self._branches.guarded and super().cancel(msg)
 
     def add_done_callback(self, fn: Any, /, **options: Any) -> None:
@@ -165,9 +177,10 @@ class Branch(asyncio.Task[Any]):
         super().add_done_callback(fn, **options)
 
     def uncancel(self) -> int:
-        # An ending has waited while this branch handled the cancellation of an `asyncio.timeout`. That request is kept
-        # in place of the ending's, so the timeout raises `CancelledError` instead of `TimeoutError`.
-        if self.is_due and self.cancelling() == self._handled + 1:
+        """Withdraw a cancellation request, unless it is the last one and a stop is due."""
+        # `asyncio.timeout` calls this when its cancellation has been handled. Keeping the request makes it raise
+        # `CancelledError` instead of `TimeoutError`, which delivers the stop that has waited for that cleanup.
+        if self.is_stop_due and self.cancelling() == self._handled_cancellations + 1:
             return self.cancelling()
         return super().uncancel()
 
@@ -217,14 +230,15 @@ class Branches:
             branch.observe()
         return branch
 
-    def check_due(self) -> None:
+    def raise_if_stop_due(self) -> None:
         """Raise the cancellation that has waited for the cleanup of the running branch, if that cleanup is over."""
         branch = self.observe()
-        if branch is not None and branch.is_due and not branch.is_cleaning_up:
+        if branch is not None and branch.is_stop_due and not branch.is_cleaning_up:
             branch.is_stopped = True
             raise asyncio.CancelledError
 
     def on_done(self, branch: Branch) -> None:
+        """Note how and in which order a branch has ended, and wake whatever waits for that."""
         del self.unfinished[branch]
         # Unlike `exception()`, the attribute leaves asyncio's warning about an unread error in place.
         branch.origin.state = "raised" if branch.cancelled() or branch._exception is not None else "returned"
@@ -242,19 +256,24 @@ class Branches:
         return ending.ended
 
     def advance(self, *, is_idle: bool) -> bool:
-        """Let one ending act, if it is time. Return whether it has. The loop calls this before each callback."""
+        """Let one ending act if no callback is ready, as `is_idle` says. Return whether one has acted.
+
+        The loop calls this before each callback.
+        """
         if not self._endings:
             return False
         self._busy_callbacks += 1
+        # A branch that loops over `sleep(0)` never lets the loop become idle, so an ending does not wait forever.
         if not is_idle and self._busy_callbacks < BUSY_CALLBACKS_MAX:
             return False
         self._busy_callbacks = 0
-        self.guarded.clear()
+        self.guarded.clear()  # asyncio has passed on the previous cancellations by now.
         if any(self._advance_ending(ending) for ending in tuple(self._endings)):
             return True
         if not is_idle or _can_wake(self.replay):
             return False
-        # Nothing can wake the cleanups, which may wait for each other's locks, so they are cancelled too.
+        # No entry can wake the cleanups, which may wait for each other's locks, so they are cancelled too. The ending
+        # with the fewest branches goes first, because it may be nested in the others.
         innermost = min(self._endings, key=lambda ending: len(ending.list_branches()))
         innermost.deadlocks += 1
         branches = innermost.list_branches()
@@ -264,6 +283,7 @@ class Branches:
     def _advance_ending(self, ending: _Ending) -> bool:
         """Complete an ending, or cancel its branches that are not cleaning up. Return whether anything was done."""
         branches = ending.list_branches()
+        # Branches that have survived this many cancellations of their cleanup are abandoned.
         if not branches or ending.deadlocks >= DEADLOCKS_MAX:
             self._endings.remove(ending)
             ending.ended.fire(1)
@@ -274,10 +294,10 @@ class Branches:
                 self.replay.calls.cancel(call)
         branches = [branch for branch in branches if branch not in protected]
         for branch in branches:
-            branch.is_due = True
+            branch.is_stop_due = True
         targets = [branch for branch in branches if not branch.is_cleaning_up]
         self._stop(targets, branches, spares_children=ending.spares_children)
-        ending.calls = ()
+        ending.calls = ()  # Only the first round cancels calls and spares children.
         ending.spares_children = False
         return bool(targets)
 
@@ -286,7 +306,8 @@ class Branches:
         if not targets:
             return
         self.guarded.update(guarded)
-        # The cleanup of these owners will leave their groups with an exception, which would cancel the members.
+        # If the owner of a `TaskGroup` is cleaning up, it will leave the group with an exception, which would cancel
+        # the members and their children. These children are therefore not spared.
         unwanted = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
         for branch in targets:
             self.stopping = branch
@@ -310,6 +331,7 @@ def _is_kept_by_asyncio(error: BaseException | None) -> bool:
     catcher = error.__traceback__.tb_frame
     if not _is_in_asyncio(catcher):
         return False
+    # Either the code is handling the error that has replaced it, or the frame that has caught it is still running.
     return sys.exception() is not None or any(frame is catcher for frame, _ in traceback.walk_stack(sys._getframe()))
 
 

@@ -121,7 +121,10 @@ class _DryBody(Body):
         return super()._has_unread(signal)
 
     def read_ahead(self) -> None:
-        """Read the recorded results and errors of the handles that the function still has."""
+        """Read the recorded results and errors of the handles that the function still has, as it may do later.
+
+        A result that does not convert is noted as a problem. An error whose class has changed ends the run as diverged.
+        """
         for handle in list(self._handles.values()):
             call = handle._call
             if call.outcome is not None and call.outcome.error is not None:
@@ -161,11 +164,11 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     with switch_loop(None):  # The caller may be a coroutine.
         execution.run()
     if isinstance(run.outcome, Failed) and run.outcome.error.type == "KeyboardInterrupt":
-        raise KeyboardInterrupt  # An attempt turns every exception into its outcome.
+        raise KeyboardInterrupt  # The attempt has turned the user's Ctrl-C into an outcome.
     run.has_accepted_arguments = context.args is not unconverted  # A successful conversion replaces them.
     run.published = {name: each.value for name, each in replay.publications.pending.items()}
     _note_new_decisions(run, replay)
-    if reads_ahead and not isinstance(run.outcome, Succeeded | Failed):
+    if reads_ahead and not isinstance(run.outcome, Succeeded | Failed):  # An ended function reads no more signals.
         run.unread_signals = replay.messages.list_unconverted()
     return run
 
@@ -203,7 +206,7 @@ def check_known_arguments(handler: Handler, context: Context) -> str:
     values = RecordedValues(Replay(context.task), store)
     try:
         data = store.load(attempt.args, converter.parse)
-        if is_reference(data):
+        if is_reference(data):  # All arguments come from the result of another task.
             return ""
         handler.check_arguments(data)
         for argument in converter.locate_arguments(data):

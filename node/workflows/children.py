@@ -54,7 +54,11 @@ class ChildSubmitter:
         )
 
     def submit(self, room: int) -> Action | None:
-        """Stage as many of the queued children as the limits allow, if any. The journal has `room` for more calls."""
+        """Stage as many of the queued children as the limits allow, or return None if none may be submitted now.
+
+        The journal has `room` for that many more calls. If the write buffer needs several writes, one of them is
+        returned.
+        """
         if not self._replay.calls.queued_children or (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None
         self.delayed_until_ms = None
@@ -75,12 +79,13 @@ class ChildSubmitter:
         self._journal.prepare(staged.records, staged.tasks, on_answer=partial(self._on_answer, staged))
 
     def _on_answer(self, staged: ChildrenStaged, rejection: Refused | None) -> None:
+        """Dequeue the children of a committed write, or decide how to go on after its rejection."""
         replay = self._replay
         if rejection is None:
-            self._batch_size = min(2 * self._batch_size, BATCH_RECORDS)
+            self._batch_size = min(2 * self._batch_size, BATCH_RECORDS)  # A rejection may have reduced it.
             replay.calls.on_children_written(staged.count)
         elif rejection.reason == "journal_full" or not staged.tasks:
-            self._journal.give_up(rejection)
+            self._journal.give_up(rejection)  # No child is to blame, so a smaller batch would not help.
         elif staged.count > 1:
             self._batch_size = staged.count // 2  # Find the child that was rejected, or submit as many as fit.
         elif rejection.reason in DELAYING_REJECTIONS:
@@ -115,7 +120,7 @@ def _stage(call: Call, buffer: EffectBuffer) -> list[Ended]:
     """Add a child to the buffer, or return its outcome if it will not be submitted."""
     if call.is_cancelled:
         return [Ended(call.id)]
-    buffer.exceeded = None
+    buffer.exceeded = None  # The buffer sets this to the error that it raises if this child exceeds a limit.
     try:
         isolate_variables(call.payload.variables).run(buffer.add_request, call.payload.request, call.id)
     # The checks depend on the cluster's state and on middleware, so a replay must find their result in the journal.

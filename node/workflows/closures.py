@@ -43,7 +43,7 @@ def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> li
     # The frames above `call_interruptibly` are those of the worker, whose variables outlive a replay.
     callers = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe(1)))
     scopes = list(itertools.takewhile(lambda code: code.co_name != "call_interruptibly", callers))
-    if isinstance(workflow, FunctionType):
+    if isinstance(workflow, FunctionType):  # In another branch, the workflow function is not on the stack.
         scopes.append(workflow.__code__)
     functions = [step]
     variables = []

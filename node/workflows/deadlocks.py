@@ -60,11 +60,14 @@ class WaitWatch:
         """The futures of the primitives that this body has not created, oldest first."""
 
     def on_future(self, future: asyncio.Future[Any], creator: FrameType) -> None:
-        """Note what a new future stands for, if a primitive such as a semaphore has created it."""
+        """If a primitive such as a semaphore has created a future, note which one, and whether the body owns it.
+
+        `creator` is the frame that has called `create_future`.
+        """
         if creator.f_globals.get("__name__") not in _PRIMITIVE_MODULES:
             return
         primitive = creator.f_locals["self"]
-        # asyncio has just bound the primitive to this loop, after which other waiters in the process would fail.
+        # asyncio has just bound the primitive to this loop, which would fail its other users. This undoes that.
         vars(primitive).pop("_loop", None)
         self._subjects[future] = _locate(f"an asyncio {type(primitive).__name__}", find_source_line())
         find_creator = vars(primitive).get(_CREATOR)

@@ -47,7 +47,7 @@ def _has_changed(argument: Argument, before: bytes | None) -> bool:
     try:  # An encoder that encrypts gives another text for the same value.
         return not is_same_value(argument.codec.decode(decode_exact(before or b"")), argument.value)
     except ConversionError:
-        return True
+        return True  # The encodings differ, and nothing shows that the values are equal.
 
 
 def _encode(argument: Argument) -> bytes | None:

@@ -143,6 +143,7 @@ class Driver:
     # --- Events ---
 
     def handle(self, event: Event) -> None:
+        """Pass an event to the part that it concerns. `next_action` then returns what follows from it."""
         match event:
             case JournalPage():
                 self.journal.on_page(event)
@@ -157,11 +158,15 @@ class Driver:
             case StepTimedOut(call, stack):
                 self.steps.on_timed_out(call, stack)
             case StepRejected(call, error):
-                self._has_rejected_step = True
+                self._has_rejected_step = True  # `_decide` then forces a replay, which restores the variable.
                 self.steps.on_ended(call, Failed(error, retry_override="fail"))
 
     def on_function_ended(self, records: Sequence[Record], *, has_result: bool) -> None:
-        """Begin to write what the function has left behind. After a failure, only its detached tasks are submitted."""
+        """Begin to write what the function has left behind, and discard the outcomes of its running steps.
+
+        `records` has the `Raised` record after a failure or a cancellation, and is otherwise empty. With it, only the
+        detached tasks are still submitted. `has_result` is true if the function has returned.
+        """
         self._final_records = records
         self._has_result = has_result
         self.steps.abandon()
@@ -171,6 +176,7 @@ class Driver:
     # --- Actions ---
 
     def next_action(self) -> Action:
+        # The function is in the middle of its code and needs a signal of the backlog, so nothing else may happen.
         if self.wanted_signal:
             return self.journal.synchronize() or self.journal.load_backlog(self.wanted_signal) or Proceed()
         return self.complete_work() or self._decide()
@@ -183,13 +189,15 @@ class Driver:
         """Choose the next action, at a time when no request is in flight and no synchronous step is running."""
         if reason := self._context.find_stop_reason():
             return EndAttempt(Returned(reason))
-        if self._context.awaits_lease:
+        if self._context.awaits_lease:  # The peer's lease has expired, and nothing may start until it is renewed.
             return Wait(LEASE_POLL_S)
-        if self._final_records is not None:
+        if self._final_records is not None:  # The function has ended.
             return self._finish(self._final_records)
+        # If outside code has completed a future of the body, no replay could repeat what the body would do next.
         if self._report.loop is not None and (interference := self._report.loop.waits.interference):
             return self._suspend(None, interference, "deadlocked")
-        is_replay_forced = self.forces_replay and self.steps.has_recorded and not self.steps.running
+        # The fixture and the simulator force a replay after a step, to find code that is not deterministic.
+        is_replay_forced = self.forces_replay and self.steps.has_recorded_outcome and not self.steps.running
         # A rejected step has changed a variable. A body that catches its error must not see that, so it is replayed.
         if self._has_rejected_step or is_replay_forced:
             return EndAttempt(Suspend(self.status, 0, HANDOVER))
@@ -228,11 +236,12 @@ class Driver:
         if self.journal.page.is_draining:
             return Blocker.HANDOVER  # The end of the drain's grace period would interrupt a new step.
         if self.steps.running:
-            is_cancelling = self._replay.cancellation.has_fired and self.steps.has_cancelled
+            is_cancelling = self._replay.cancellation.has_fired and self.steps.is_cancelled_step_running
             return Blocker.CANCELLED_STEPS if is_cancelling else None
-        # An attempt must write before it hands over, or a workflow with a long replay would never get further.
+        # An old attempt hands over to free its worker, but only after a write, or a workflow with a long replay would
+        # never get further. After a step was withdrawn, the next attempt may find a thread on another peer.
         is_old = self.journal.writes > 0 and self._context.elapsed_ms > HANDOVER_AFTER_MS
-        return Blocker.HANDOVER if is_old or self.steps.has_withdrawn else None
+        return Blocker.HANDOVER if is_old or self.steps.has_withdrawn_step else None
 
     def _start_call(self) -> Action | None:
         """Start the oldest external call if it need not wait, and otherwise the queued steps."""
@@ -260,18 +269,22 @@ class Driver:
         return any(map(self._is_urgent, self._write_buffer.records))
 
     def _is_urgent(self, record: Record) -> bool:
-        """Return whether a record has an effect. The others, such as a stopped timer, wait for the next write."""
+        """Return whether a buffered record needs a write now. Others, such as a stopped timer, wait for the next."""
         if isinstance(record, SignalSkipped) or (isinstance(record, Observed) and record.kind in DECIDED_KINDS):
             return bool(self._calls.queued_steps)  # A step must not act on a value that a crash could still change.
         if isinstance(record, CallCancelled):
-            return self._calls.by_id[record.call].record.kind != "timer"
+            return self._calls.by_id[record.call].record.kind != "timer"  # The record cancels a running child.
         return isinstance(record, Ended | Patched)
 
     # --- After the function has ended ---
 
     def _finish(self, final_records: Sequence[Record]) -> Action:
-        """Submit the remaining children and write the remaining records. Return `Proceed` when that is done."""
-        self._replay.finish("")
+        """Submit the remaining children and write the remaining records. Return `Proceed` when that is done.
+
+        `final_records` is empty if the function has returned or restarted. In that case, this may set `missing_child`
+        or `has_dropped_children` instead, after which the caller fails or cancels the workflow.
+        """
+        self._replay.finish("")  # Skip the entries that have arrived since the function ended.
         # Children that wait for capacity would otherwise hide a cancellation, and the total timeout, indefinitely.
         if self._calls.queued_children and self.children.is_waiting and self._replay.has_cancellation_from(0):
             self.has_dropped_children |= self._calls.drop_attached_children()
@@ -288,16 +301,20 @@ class Driver:
         return self._write_final_records(final_records)
 
     def _write_final_records(self, final_records: Sequence[Record]) -> Action:
+        """Write the buffer and then `final_records`, or return `Proceed` if the outcome of the attempt is enough.
+
+        The driver calls this again after each write. Records that can be committed with the result go to `final_write`.
+        """
         buffered = self._write_buffer.records
-        needed_room = sum([not isinstance(record, Observed) for record in buffered])
+        needed_room = sum([not isinstance(record, Observed) for record in buffered])  # `Observed` needs no room.
         if self.journal.page.room < needed_room:
             self._write_buffer.drop_call_records()  # Only steps and timers that were never waited for are lost.
-        if not final_records:
+        if not final_records:  # The function has returned or restarted.
             if action := self._report_ignored():
                 return action
             if not self._has_unreported_changes():
                 return Proceed()
-        self._has_sent_final_records = self.journal.can_write_all
+        self._has_sent_final_records = self.journal.can_write_all  # They are part of only the last write.
         # If the result can carry all remaining records, the workflow ends with one commit less.
         carried = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
         can_carry_all = len(carried) == len(buffered) and not any(map(self._is_urgent, carried))
@@ -339,12 +356,13 @@ class Driver:
     def _await_async_steps(self, blocker: Blocker | None) -> Action:
         """Wait for a running step, but no longer than until a timer, a delayed call or a report is due."""
         delays_ms = []
-        if blocker is not Blocker.JOURNAL_FULL:
+        if blocker is not Blocker.JOURNAL_FULL:  # A full journal has no room for a tick or a call.
             queued = itertools.chain(self._calls.queued_children, self._calls.queued_external)
             wake_at_ms = self._find_wake_time(may_start=blocker is None and not self.steps.must_wait(queued))
             if wake_at_ms is not None:
                 delays_ms.append(max(1, wake_at_ms - self.journal.now_ms))
         if self._write_buffer.records:
+            # Operators see a running step only once its record is written, so the buffer waits `REPORT_MS` at most.
             report_in_ms = self.journal.written_at_ms + REPORT_MS - self._context.elapsed_ms
             if report_in_ms <= 0:
                 return self.journal.write()
@@ -368,14 +386,19 @@ class Driver:
         is_idle = not reason and not has_queued_requests
         if self._report.loop is not None and (deadlock := self._report.loop.describe_deadlock(is_idle=is_idle)):
             return self._suspend(None, deadlock, "deadlocked")
+        # Without a reason, the function waits for something like `sleep(math.inf)`, which only a cancellation ends.
         return self._suspend(self._find_wake_time(may_start=True), reason or "its cancellation")
 
     def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> EndAttempt:
-        """End the attempt until the next entry, or until a Unix time. A `hold` waits for an operator instead."""
+        """End the attempt until the next entry, or until a Unix time. A `hold` waits for an operator instead.
+
+        The function may stay cached unless it is held or has ended, or the peer is draining.
+        """
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
         awaited = b""
         if wake_at_ms is None and not hold:
-            # The cluster finds throttle deadlocks with this. A function that a signal can wake depends on no child.
+            # Only an entry can wake the function. The cluster needs to know the children that it depends on, to find
+            # one that waits for this workflow's throttle. A function that a signal can wake depends on no child.
             children = set() if self._replay.messages.list_awaited() else self._calls.find_awaited_children()
             awaited = encode_subset(children, self._replay.recorded.unfinished_children)
         outcome = Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold, awaited_children=awaited)

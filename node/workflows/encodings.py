@@ -45,6 +45,7 @@ class _Encoding:
         self._decoded: dict[Codec, Any] = {}
 
     def decode(self, codec: Codec) -> Any:
+        """Return the value that a codec makes of the encoding, or `_UNDECODABLE`. The result is cached."""
         if codec not in self._decoded:
             try:
                 self._decoded[codec], _ = restore_value(codec, decode_exact(self.text), "the argument")

@@ -131,14 +131,17 @@ class Execution:
     # --- The interface for the host ---
 
     def run(self) -> Wait | None:
-        """Run until the execution can wait without a thread. Return None if it has ended."""
+        """Run until the execution can wait without a thread, and return that wait.
+
+        The first call opens the attempt. When the function ends, report the outcome to the host and return None.
+        """
         if self._variables is None:
             self._variables = isolate_variables(self._open_attempt())
         self.thread = threading.get_ident()
         try:
             return self._variables.run(next, self._main)
         except StopIteration as end:
-            if self._close_middleware is not None:
+            if self._close_middleware is not None:  # An evicted execution has no open attempt to report.
                 self._close_attempt(end.value)
             return None
         finally:
@@ -155,6 +158,7 @@ class Execution:
         Returns:
             False if nothing was sent, so that the function must be woken after all.
         """
+        # The function's thread must check the variables that a step can assign, and must finish an unwinding.
         if self._watch.is_active or self.outcome is not None:
             return False
         self._handle_events()
@@ -202,14 +206,17 @@ class Execution:
     # --- The interface for the function ---
 
     def work(self) -> Wait | None:
-        """Carry out the driver's actions. Return None when the function can proceed, or else how long to wait."""
-        if self._has_body_run:
+        """Carry out the driver's actions. Return None when the function can proceed, or else how long to wait.
+
+        A parked execution waits without a limit. If the attempt ends or the execution is evicted, raise `Unwind`.
+        """
+        if self._has_body_run:  # The body may assign its own variables, and no running step must be blamed for that.
             self._watch.accept_changes()
         while not (self._is_parked or self._is_evicted):
-            if self._close_middleware is None:
+            if self._close_middleware is None:  # The execution has just been resumed for a new attempt.
                 self._open_attempt()
             if self.replay_ms is None and 0 < self.replayed <= self.replay.cursor:
-                self.replay_ms = self.context.elapsed_ms
+                self.replay_ms = self.context.elapsed_ms  # The replay has caught up with the earlier attempts.
             self._handle_events()
             action = self.driver.next_action()
             self._has_body_run = isinstance(action, Proceed)
@@ -247,9 +254,9 @@ class Execution:
         yield from self.await_driver()
 
     def stop_steps(self) -> Generator[Wait, None, None]:
-        """Cancel the steps that are still running, and wait for them."""
+        """Clean up after the function has ended: cancel the steps that are still running, and wait for them."""
         self._unwinder.close()
-        self._watch = VariableWatch()
+        self._watch = VariableWatch()  # The variables of the body no longer matter.
         self._cancel_steps(list(self._steps))
         while self._steps and not self._is_evicted:
             if not self._inbox:
@@ -260,7 +267,7 @@ class Execution:
         """End the attempt with an outcome, by raising an exception in the function. The first outcome stands."""
         self.outcome = self.outcome or outcome
         if isinstance(sys.exception(), GeneratorExit):
-            raise GeneratorExit  # Python would report any other exception as an error.
+            raise GeneratorExit  # A generator is being closed, and Python would report any other exception as an error.
         raise self._unwinder.create()
 
     def check_active(self) -> None:
@@ -273,6 +280,7 @@ class Execution:
     # --- Events and actions ---
 
     def _handle_events(self) -> None:
+        """Pass the posted events to the driver, after failing a step that has changed a variable of the body."""
         # The variables are checked after the events are taken, so that the check covers every step that has ended.
         events = [self._inbox.popleft() for _ in range(len(self._inbox))]
         if (change := self._watch.take_change()) is not None:
@@ -284,10 +292,12 @@ class Execution:
             elif isinstance(event, StepTimedOut) and (step := self._steps.get(event.call)) and step.timeout:
                 log_failure(step.context, step.timeout.error)
             elif isinstance(event, Answered) and not isinstance(event.response, JournalPage):
-                self._buffer = None  # It has cached the task defaults, which may be the reason for a rejection.
+                # The request has failed. The buffer's cached task defaults may be the cause, so it is built again.
+                self._buffer = None
             self.driver.handle(event)
 
     def _reject_step(self, call: Call, variable: str) -> None:
+        """Fail a step that has assigned a variable of the body."""
         problem = RuntimeError(
             f"step {call.record.name} cannot change the variable `{variable}` of its workflow, because a replay does "
             "not run the step again; return the new value from the step, and assign it in the body"
@@ -297,6 +307,7 @@ class Execution:
         self.driver.handle(StepRejected(call, error))
 
     def _perform(self, action: Send | StageChildren | StageExternal | StartSteps | CancelSteps | EndAttempt) -> None:
+        """Carry out an action. `EndAttempt` parks the execution if it can be cached, and otherwise raises `Unwind`."""
         match action:
             case Send(request):
                 self.host.send(request, lambda response: self.post(Answered(response)))
@@ -309,7 +320,7 @@ class Execution:
                 for call in calls:
                     self._watch.add(call, call.payload.closure)
                     step = self._steps[call] = StepRun(call, self.context, self.post)
-                    step.follow(self.context)
+                    step.follow(self.context)  # The attempt may have been told to stop before this step existed.
                     self.host.start_step(step)
             case CancelSteps(calls):
                 self._cancel_steps(calls)
@@ -341,6 +352,7 @@ class Execution:
         return variables
 
     def _close_attempt(self, outcome: AttemptOutcome) -> None:
+        """Release what the attempt holds, leave the middleware, and report the outcome to the host."""
         assert self._close_middleware is not None
         self.attempt_outcome = outcome
         self._buffer = None

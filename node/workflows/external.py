@@ -48,6 +48,8 @@ class ExternalPayload(NamedTuple):
 
 
 class ExternalCaller:
+    """Makes the queued `find` and `send` calls, oldest first, each with a write of its own."""
+
     def __init__(self, replay: Replay, journal: JournalClient) -> None:
         self.delayed_until_ms: int | None = None
         """The Unix time until which the oldest call waits, for example for room in the journal of its target."""
@@ -58,13 +60,14 @@ class ExternalCaller:
         """The latest target that has ended between its lookup and the write."""
 
     def start(self) -> Action | None:
-        """Stage the oldest call, unless it has to wait."""
+        """Stage the oldest call, or return None if it has to wait. A cancelled call never waits."""
         call = self._replay.calls.queued_external[0]
         if not call.is_cancelled and (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None
         self.delayed_until_ms = None
         if not call.is_cancelled and self._may_target_queued_task(call):
             return None
+        # The record of the call must not overtake the buffered ones.
         return StageExternal(call) if self._journal.can_write_all else self._journal.write()
 
     def _may_target_queued_task(self, call: Call) -> bool:
@@ -85,16 +88,19 @@ class ExternalCaller:
         self._journal.prepare(records, staged.tasks, on_answer=partial(self._on_answer, staged), signal=staged.signal)
 
     def _on_answer(self, staged: ExternalStaged, rejection: Refused | None) -> None:
+        """Dequeue the call of a committed write. After a rejection, repeat the call or record the error."""
         signal = staged.signal
         has_only_records = signal is None and not staged.tasks
         if rejection is None:
             self._replay.calls.on_external_call_written()
         elif has_only_records or rejection.reason == "journal_full":
-            self._journal.give_up(rejection)
+            self._journal.give_up(rejection)  # The rejection concerns this workflow's journal, and not the target.
         elif rejection.reason in DELAYING_REJECTIONS:
             self._delay(rejection.detail)
         elif rejection.reason == "already_ended" and signal is not None and signal.task != self._ended_target:
-            self._ended_target = signal.task  # The call is staged again, because another run may have the key by now.
+            # The target has ended since the lookup. The call stays queued for another lookup, because a new run may
+            # have its key by now. A second rejection for the same task is final.
+            self._ended_target = signal.task
         else:
             self.on_staged(_reject(self._replay.calls.queued_external[0], rejection))
 
@@ -104,7 +110,10 @@ class ExternalCaller:
 
 
 def stage_external(call: Call, context: Context) -> ExternalStaged:
-    """Look up the target of a call, and decide what to write. This may block."""
+    """Look up the target of a call, and decide what to write. This may block.
+
+    An error that a client would get becomes the outcome of the call. A disk error ends the attempt instead.
+    """
     if call.is_cancelled:
         return ExternalStaged(Ended(call.id))
     try:
@@ -133,6 +142,7 @@ def _stage(call: Call, context: Context) -> ExternalStaged:
     if not isinstance(found, TaskReply):  # A passing fault, such as a timeout, must not become the recorded outcome.
         return ExternalStaged(Refused("delayed", str(to_error(found))))
     if call.record.kind == "find":
+        # An outcome names its namespace only if that is not the workflow's own.
         namespace = "" if found.namespace == context.namespace else found.namespace
         return ExternalStaged(Ended(call.id, encode_json(found.task), namespace=namespace))
     caller.check_namespace("submit", found.namespace)

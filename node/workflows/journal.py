@@ -122,7 +122,10 @@ class JournalClient:
     # --- Actions ---
 
     def synchronize(self) -> Action | None:
-        """Complete the request in flight, and load the whole journal. Return None once both are done."""
+        """Complete the request in flight, and load the whole journal.
+
+        Return the next action that this needs, or None once both are done. If the journal is unusable, end the attempt.
+        """
         if self._failure is not None:
             return self._failure
         if self.request is not None:
@@ -130,7 +133,7 @@ class JournalClient:
         entries = self._replay.entries
         while self._pages:
             page = self._pages.popleft()
-            if page.problem:
+            if page.problem:  # The peer cannot decode the entries.
                 self._failure = EndAttempt(stall("diverged", page.problem))
                 return self._failure
             if page.start <= len(entries):  # A page that would leave a gap is dropped, and read again below.
@@ -146,13 +149,17 @@ class JournalClient:
         return name in self.page.backlog and not self._replay.messages.has_backlog(name)
 
     def load_backlog(self, name: str) -> Action | None:
-        """Ask for the next signals of a name. Return None once they are in the journal."""
+        """Ask for the next signals of a name. Return None once they are in the journal.
+
+        The request is a write without records, because the cluster appends the signals to the journal.
+        """
         if not self.needs_backlog(name):
             return None
         self.writes += 1
         attempt = self._context.assignment
         status = WorkflowStatus(len(self._replay.entries))
         message = AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name)
+        # Every write restarts the attempt's timeout, so this one passes the current length on.
         self.request = Request(replace(message, step_timeout_ms=self.timeout_ms))
         return self._follow(self.request)
 
@@ -177,9 +184,13 @@ class JournalClient:
         on_answer: OnAnswer | None = None,
         signal: OutgoingSignal | None = None,
     ) -> Request:
-        """Create the next request, a write. Without `on_answer`, a rejection suspends the workflow."""
+        """Create the next request: a write of the oldest buffered records, followed by `records`.
+
+        `synchronize` sends it. Without `on_answer`, a rejection suspends the workflow.
+        """
         if self._replay.publications.pending and not self.can_write_all:
-            # The published values wait for the decisions, and the replies wait for the published values.
+            # A caller that gets a reply must see the values published before it. These values are sent only with the
+            # last buffered decision, so the replies must not go in an earlier write.
             self._write_buffer.move_replies_last()
         self.writes += 1
         attempt = self._context.assignment
@@ -206,7 +217,7 @@ class JournalClient:
         was_sent = request.is_resend or request.send_at_ms is None
         if was_sent and (reason := self._context.find_stop_reason()):
             return EndAttempt(Returned(reason))
-        if request.send_at_ms is None:
+        if request.send_at_ms is None:  # The response is outstanding.
             return Wait()
         if request.is_resend and (left_ms := request.send_at_ms - self._context.elapsed_ms) > 0:
             return Wait(left_ms / 1000)
@@ -221,6 +232,7 @@ class JournalClient:
             self.page = page
 
     def on_response(self, response: RpcResponse) -> None:
+        """Complete the request in flight, schedule it to be sent again after a timeout, or handle its rejection."""
         request = self.request
         assert request is not None
         if isinstance(response, JournalPage):
@@ -236,7 +248,8 @@ class JournalClient:
             return
         self.request = None
         if request.may_be_applied or error.reason == "stale_fence" or isinstance(request.message, ReadJournal):
-            # If an earlier copy may have been applied, only a new attempt can tell what the journal has.
+            # The attempt has been revoked, cannot read its journal, or does not know whether an earlier copy of the
+            # write was applied. Only a new attempt can tell what the journal has.
             self._failure = EndAttempt(Returned(error.reason))
         else:
             on_answer = request.on_answer or self.give_up
@@ -249,18 +262,20 @@ class JournalClient:
         self._failure = EndAttempt(Suspend(self.report(), wake_at_ms, rejection.detail[:1_000], hold))
 
     def _on_committed(self, request: Request, page: JournalPage) -> None:
+        """Note what a successful write has stored, and that it has restarted the attempt's timeout."""
         message = request.message
         if not isinstance(message, AppendJournal) or message.wanted_signal:
             return  # The request has only fetched entries.
         self._write_buffer.on_written(request.buffered_count)
-        self.must_flush &= bool(self._write_buffer.records)
+        self.must_flush &= bool(self._write_buffer.records)  # A flush may need several writes.
         self._replay.publications.on_committed({name: each.moment for name, each in message.status.published.items()})
         self.reported = message.status
         self.written_at_ms = self._context.elapsed_ms
-        if self.timeout_ms:
+        if self.timeout_ms:  # An attempt without a timeout does not get one from its steps.
             self.timeout_ms = max(self._context.assignment.timeout_ms, message.step_timeout_ms)
         if message.records and page.entries:
-            # If this worker's clock were ahead, it would keep writing ticks that are too early to fire a timer.
+            # `now_ms` subtracts this lag. If this worker's clock were ahead of the cluster's, the driver would
+            # otherwise keep writing ticks whose timestamps are too early to fire a timer.
             self._lag_ms = max(0, request.created_ms - page.entries[-1].at_ms)
         if request.on_answer is not None:
             request.on_answer(None)

@@ -69,8 +69,10 @@ class _Future(asyncio.Future[Any]):
             return (yield from super().__await__())
         except asyncio.CancelledError as error:
             loop = cast("_Loop", self.get_loop())
+            # `close` cancels the branches only to remove them from memory. They must not react as to a cancellation,
+            # which a `TaskGroup`, for example, would replace with the errors that it has so far.
             if loop.is_closing:
-                raise Unwind from None  # A `TaskGroup` would replace a cancellation with the errors that it has so far.
+                raise Unwind from None
             loop.check_cancelled_wait(self)
             if branch is not None:
                 branch.on_cancelled(error)
@@ -120,6 +122,10 @@ class _Loop:
         return self._replay.timers.now_ms / 1000
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
+        """Queue a callback, and detect a caller that no replay would repeat.
+
+        If outside code has completed a future of the body, the workflow is held. One of its own steps gets an error.
+        """
         caller = current_or_none()
         is_own_step = caller is not None and caller.origin is not None and caller.origin.workflow is self.workflow
         is_outsider = not is_own_step and threading.get_ident() != self._thread
@@ -135,8 +141,9 @@ class _Loop:
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
     def call_at(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
+        """Schedule a callback with a durable timer. `when` is a time on the workflow's clock, in seconds."""
         handle = asyncio.TimerHandle(when, callback, args, self._loop, context)
-        if when == math.inf:
+        if when == math.inf:  # It needs no timer, but is noted so that the wait is not taken for a deadlock.
             self._endless_timers.add(id(handle))
             return handle
         timer = self._start_timer(round(when * 1000))
@@ -168,7 +175,7 @@ class _Loop:
         """Describe a wait that no entry can end, or return "". An idle workflow has no call, timer or signal left."""
         if shared := self.waits.describe_shared():
             return shared
-        if not is_idle or self._endless_timers:
+        if not is_idle or self._endless_timers:  # `sleep(math.inf)` deliberately waits for a cancellation.
             return ""
         return self.waits.describe_idle(self.branches.unfinished)
 
@@ -181,6 +188,7 @@ class _Loop:
         return branch
 
     def _start_branch(self, coroutine: Any, name: str | None = None, context: Any = None) -> Branch:
+        """Create a branch, and register it with the loop and with the open sagas, which end it if they fail."""
         number = next(self._numbers)  # The default name would count the tasks of the whole process.
         branch = Branch(self.branches, number, coroutine, loop=self, name=name or f"Task-{number}", context=context)
         self.branches.unfinished[branch] = None
@@ -227,7 +235,10 @@ class _Loop:
             log.error("%s", context["message"], exc_info=error)
 
     def close(self, run: Callable[[asyncio.Handle], None]) -> None:
-        """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow."""
+        """Unwind the remaining tasks now. The garbage collector would run their cleanup outside the workflow.
+
+        `run` executes one callback. A task may catch its cancellation and wait again, so this takes several rounds.
+        """
         self.is_closing = True
         unwound: dict[Branch, None] = {}
         for _ in range(CLOSE_ROUNDS):
@@ -239,10 +250,10 @@ class _Loop:
             for _ in range(len(self.ready)):
                 if not (handle := self.ready.popleft()).cancelled():
                     run(handle)
-        for task in self.branches.unfinished:
+        for task in self.branches.unfinished:  # These have survived every round.
             with contextlib.suppress(BaseException):
                 task.get_coro().close()
-        for task in unwound:
+        for task in unwound:  # Reading each error also keeps asyncio from logging it.
             try:
                 task.result()
             except BaseException as error:  # noqa: BLE001 - nothing waits for the task any more

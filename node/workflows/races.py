@@ -48,7 +48,7 @@ class Race:
 
     def add_call(self, handle: object, call: Call) -> None:
         self._calls[handle] = call
-        call.races += 1
+        call.race_callbacks += 1
         call.on_fire(lambda: self._on_end(handle, call.position, _CALL_RANK))
 
     def add_future(self, future: asyncio.Future[Any]) -> None:
@@ -62,10 +62,13 @@ class Race:
         self._on_change()
 
     def _on_change(self) -> None:
-        self._change.fire(1)
+        self._change.fire(1)  # Nothing orders this trigger, so any positive position will do.
 
     def take(self) -> Any:
-        """Remove and return the item that completed first, or return None if none has."""
+        """Remove and return the item that completed first, or return None if none has.
+
+        The code may act on a call that it receives, so the call is marked as observed, which a retry needs to know.
+        """
         if (signal := self._find_winning_signal()) is not None:
             self._signals.remove(signal)
             return signal
@@ -93,7 +96,7 @@ class Race:
 
     @contextlib.contextmanager
     def watch(self) -> Iterator[Trigger]:
-        """Yield a trigger that fires when an item may have completed."""
+        """Yield a trigger that fires when an item may have completed. In the block, all items count as awaited."""
         self._change = Trigger()
         with contextlib.ExitStack() as stack:
             calls = self._calls.values()

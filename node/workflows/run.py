@@ -46,6 +46,7 @@ def run_function(execution: Execution) -> Main:
     context = execution.context
     body = context.workflow
     assert isinstance(body, Body)
+    # The journal needs an ordinary attempt with a fencing token, which one that runs without a quorum lacks.
     if context.phase == "failure" or not context.fence:
         problem = f"the workflow {body.handler.name} cannot run as a failure handler or without a quorum"
         return Failed(TaskError("BadArguments", problem), retry_override="fail")
@@ -68,6 +69,7 @@ def run_function(execution: Execution) -> Main:
 
 def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcome:
     """Return the outcome for an exception in the runtime. Those of the function itself end in `_conclude`."""
+    # If the attempt was cancelled or has lost its lease, the exception is probably only a consequence of that.
     context.give_up_if_lost()
     if reason := context.find_stop_reason():
         return Returned(reason)
@@ -77,7 +79,7 @@ def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcom
     log_failure(context, error, exception)
     if isinstance(exception, Exception):
         return describe_runtime_error(exception)
-    return Failed(error, context.elapsed_ms, "fail")
+    return Failed(error, context.elapsed_ms, "fail")  # An exception such as `SystemExit` is no bug in the runtime.
 
 
 def _run(body: Body, context: Context) -> Main:
@@ -88,7 +90,7 @@ def _run(body: Body, context: Context) -> Main:
         return stall("diverged", f"the journal has the runtime {versions}; use the release that wrote it")
     body.replay.start()
     problem = _read_arguments(body, context)
-    if isinstance(problem, TaskError):
+    if isinstance(problem, TaskError):  # The arguments are invalid. Any other problem holds the workflow.
         _skip_rest(body, f"rejected its arguments: {problem.message}")
         return (yield from _fail(body, context, problem))
     if problem is not None:
@@ -125,7 +127,7 @@ def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, Base
         body.check_awaited()
     except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
         traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.
-        if body.execution.outcome is not None:
+        if body.execution.outcome is not None:  # An unwinding may have raised a whole chain of exceptions.
             release_frames(exception)
         return None, exception
     finally:
@@ -141,6 +143,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
     assert loop is not None
 
     def cancel() -> None:
+        """Cancel the main branch, unless it has already seen the cancellation. That fails if it has ended."""
         body.has_seen_cancellation = body.has_seen_cancellation or main.cancel()
 
     def deliver_event() -> Generator[Wait, None, None]:
@@ -180,6 +183,8 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         body.check_awaited()
         return value
     finally:
+        # While the function unwinds, the cleanup that `close` runs must get `Unwind` from its durable operations. After
+        # `has_ended`, it would get `CancelledError`.
         body.has_ended = execution.outcome is None
         coroutines = list(body.coroutines) if execution.outcome is not None else []
         loop.close(lambda handle: call_interruptibly(context, handle._run, (), {}))
@@ -210,6 +215,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     body.execution.check_active()
     if exception is not None:
         body.check_error(exception)
+        # The reported traceback begins in the application's code. The exception's class may override the method.
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
     error = None if exception is None else pass_on_error(exception)
@@ -227,6 +233,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
 
 
 def _restart(body: Body, context: Context, arguments: bytes) -> Main:
+    """Return the outcome that restarts the workflow. Fail if the arguments are too large or a child was rejected."""
     limit_bytes = context.settings.limits.args_bytes
     args, size_bytes = context.open_values().dump(decode_exact(arguments), limit_bytes, is_arguments=True)
     if size_bytes > limit_bytes:
@@ -245,7 +252,7 @@ def _succeed(body: Body, context: Context, value: Any) -> Main:
     if isinstance(result, TaskError):
         return (yield from _fail(body, context, result))
     yield from execution.end_function(has_result=True)
-    if execution.driver.has_dropped_children:
+    if execution.driver.has_dropped_children:  # A cancellation arrived while children still waited for capacity.
         return (yield from _accept_cancellation(body))
     if missing := _describe_missing_child(body):
         return (yield from _fail(body, context, missing))
@@ -271,6 +278,7 @@ def _fail(body: Body, context: Context, error: TaskError, exception: BaseExcepti
     raised = replace(body.describe_failure(exception), error_type=error.type[:TEXT_MAX])
     yield from body.execution.end_function([raised])
     log_failure(context, error, exception)
-    # The cluster never retries a workflow that has raised. Breakers and rollouts count all errors except `Fail`.
+    # The cluster never retries a workflow that has raised, so the override "fail" only keeps breakers and rollouts from
+    # counting the error. They count every exception of the function except `Fail`.
     is_uncounted = exception is None or "Fail" in error.kinds
     return Failed(error, context.elapsed_ms, "fail" if is_uncounted else "")

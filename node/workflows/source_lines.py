@@ -27,6 +27,7 @@ def find_source_line() -> str:
     """Return the innermost place in the application's code on the caller's stack, or "" if there is none."""
     # Every call of a body comes here. `is_application` is inlined to save two Python calls for each frame.
     frame: FrameType | None = sys._getframe(1)
+    # The frames from `call_interruptibly` outwards are those of the worker, and not of the body.
     while frame is not None and frame.f_code.co_name != "call_interruptibly":
         if str(frame.f_globals.get("__name__")).partition(".")[0] not in _LIBRARY_PACKAGES:
             return _describe(frame, frame.f_lineno)

@@ -39,7 +39,7 @@ class StepRun:
         self._handler = payload.handler
         self._variables = isolate_variables(payload.variables)
         self._report = report
-        self._unstarted = threading.Lock()
+        self._reservation = threading.Lock()
         """Acquired by whichever comes first: the thread that runs a synchronous step, or its withdrawal."""
 
     def report(self, outcome: AttemptOutcome | None) -> None:
@@ -53,7 +53,7 @@ class StepRun:
         if self.is_async:
             self.context.cancelled.set("cancelled")
         elif self.take():
-            self.report(None)
+            self.report(None)  # No thread can take the step now, so it is reported as withdrawn.
 
     def time_out(self, stack: str) -> None:
         """Fail the try, whatever it later returns, and ask it to stop. `stack` shows where it is."""
@@ -72,7 +72,7 @@ class StepRun:
 
     def take(self) -> bool:
         """Reserve the step for the calling thread. Return False if it has been withdrawn."""
-        return self._unstarted.acquire(blocking=False)
+        return self._reservation.acquire(blocking=False)
 
     def invoke(self, run: CoroutineRunner) -> AttemptOutcome:
         self.context.start_clock()
@@ -90,6 +90,7 @@ class StepRun:
         return self.task
 
     async def _invoke_async(self, on_start: Callable[[], None]) -> AttemptOutcome:
+        """Run the step, and call `on_start` when its timeout begins to count."""
         if reason := self.context.cancelled.reason:  # It was cancelled before the event loop reached it.
             return Returned(reason)
         self.context.start_clock()

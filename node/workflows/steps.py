@@ -73,22 +73,29 @@ def create_timeout_error(call: Call, context: Context, stack: str) -> TaskError:
 
 
 class StepScheduler:
+    """Decides when the steps of one attempt start and stop, and writes their outcomes.
+
+    A step is *running* from the moment that it is given to the host. A synchronous one may then still wait for a
+    thread, and until it has one, it can be *withdrawn*: it returns to the queue without having run. A method that
+    returns an optional action returns None if it has nothing to do.
+    """
+
     def __init__(self, replay: Replay, context: Context, journal: JournalClient) -> None:
         self.running: set[Call] = set()
-        self.has_recorded = False
+        self.has_recorded_outcome = False
         """Whether this attempt has begun to write the outcome of a step."""
-        self.has_withdrawn = False
+        self.has_withdrawn_step = False
         """Whether a step was taken back before it got a thread, and no step has been started since."""
         self._replay = replay
         self._context = context
         self._journal = journal
-        self._cancelled: set[Call] = set()
+        self._asked_to_stop: set[Call] = set()
         """The running steps that the host has been asked to cancel or withdraw."""
         self._timed_out: set[Call] = set()
-        self._first_calls: Sequence[Call] = ()
+        self._first_async_steps: Sequence[Call] = ()
         """The first async steps that this attempt has started."""
         self._synchronous: Call | None = None
-        self._synchronous_at_ms = 0
+        self._synchronous_started_ms = 0
         """The time in the attempt at which the running synchronous step was started."""
         self._outcomes: deque[tuple[Call, AttemptOutcome]] = deque()
         """The outcomes that have arrived and are not in the write buffer yet."""
@@ -96,18 +103,21 @@ class StepScheduler:
     @property
     def is_suspect(self) -> bool:
         """See `WorkflowStatus.is_suspect`."""
-        return not self.running.isdisjoint(self._first_calls)
+        return not self.running.isdisjoint(self._first_async_steps)
 
     @property
-    def has_cancelled(self) -> bool:
+    def is_cancelled_step_running(self) -> bool:
         """Whether a step that the function has cancelled is still running."""
-        return bool(self._cancelled) and any(call.is_cancelled for call in self._cancelled)
+        return bool(self._asked_to_stop) and any(call.is_cancelled for call in self._asked_to_stop)
 
     def must_wait(self, calls: Iterable[Call]) -> bool:
-        """Return whether one of these calls follows a cancelled step that is still running."""
-        if not self._cancelled:
+        """Return whether one of these calls may react to the cancellation of a step that is still running.
+
+        Such a call, for example a rollback, must not overlap with that step. See `follows`.
+        """
+        if not self._asked_to_stop:
             return False
-        stopping = [step for step in self._cancelled if step.is_cancelled]
+        stopping = [step for step in self._asked_to_stop if step.is_cancelled]
         return bool(stopping) and any(
             call.number > step.number and follows(call.origin, step.origin, step.number)
             for call in calls
@@ -117,8 +127,12 @@ class StepScheduler:
     # --- The timeout of the attempt ---
 
     def find_longest_timeout_ms(self) -> int:
-        """Return the time that the attempt needs after its next write. See `AppendJournal.step_timeout_ms`."""
-        longest_ms = STOP_MS if self._timed_out or self.has_cancelled else 0
+        """Return the time that the attempt needs after its next write, or 0 if its own timeout is enough.
+
+        That is the longest timeout that a running or queued step declares, where "no limit" counts as `MAX_MS`. A step
+        that has been told to stop needs `STOP_MS`.
+        """
+        longest_ms = STOP_MS if self._timed_out or self.is_cancelled_step_running else 0
         for call in itertools.chain(self.running, self._replay.calls.queued_steps.values()):
             if call.payload is not None and call.payload.handler.timeout_s is not None:
                 longest_ms = max(longest_ms, find_timeout_ms(call, self._context) or MAX_MS)
@@ -134,26 +148,31 @@ class StepScheduler:
     def wait(self, *delays_ms: int) -> Action:
         """Wait for the running steps, at most for the shortest delay.
 
-        Once half of the attempt's timeout has passed, write instead, because every write restarts that timeout.
+        Once half of the attempt's timeout has passed, write instead, because every write restarts that timeout. An
+        attempt that has no timeout, or that must stop anyway, only waits.
         """
         journal = self._journal
         if journal.timeout_ms and not self._context.find_stop_reason():
-            left_ms = journal.written_at_ms + journal.timeout_ms // 2 + 1 - self._context.elapsed_ms
-            if left_ms <= 0:
+            write_in_ms = journal.written_at_ms + journal.timeout_ms // 2 + 1 - self._context.elapsed_ms
+            if write_in_ms <= 0:
                 return journal.write()
-            delays_ms += (min(left_ms, LONGEST_WAIT_MS),)
+            delays_ms += (min(write_in_ms, LONGEST_WAIT_MS),)
         return Wait(min(delays_ms) / 1000 if delays_ms else None)
 
     # --- Starting and stopping ---
 
     def start(self) -> Action | None:
-        """Start all requested async steps, and the first synchronous one."""
+        """Start the queued async steps and the first synchronous one, except those that `must_wait`.
+
+        If a write has to come first, return that instead.
+        """
         requested: Iterable[Call] = self._replay.calls.queued_steps.values()
-        if self._cancelled:
+        if self._asked_to_stop:
             requested = (call for call in requested if not self.must_wait([call]))
         calls = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
         for call in calls:
-            if (outcome := call.payload.delayed_outcome) is not None:  # It has already run, so only the write is left.
+            # This step has already run, but a quota has delayed its side effects, so only their write is repeated.
+            if (outcome := call.payload.delayed_outcome) is not None:
                 self._replay.calls.take_step(call)
                 call.payload = call.payload._replace(delayed_outcome=None)
                 self._outcomes.append((call, outcome))
@@ -162,18 +181,21 @@ class StepScheduler:
             return self._journal.write()  # This restarts the attempt's timeout.
         self._synchronous = next((call for call in calls if not call.payload.handler.is_async), None)
         calls = [call for call in calls if call.payload.handler.is_async]
-        self._first_calls = self._first_calls or tuple(calls)
-        self.has_withdrawn = False
+        self._first_async_steps = self._first_async_steps or tuple(calls)
+        self.has_withdrawn_step = False
         if self._synchronous is not None:
             calls.append(self._synchronous)
-            self._synchronous_at_ms = self._context.elapsed_ms
+            self._synchronous_started_ms = self._context.elapsed_ms
         for call in calls:
             self._replay.calls.take_step(call)
         self.running.update(calls)
         return StartSteps(calls) if calls else None
 
     def stop_unwanted(self) -> Action | None:
-        """End the steps that the function has cancelled, and those that have timed out in an earlier attempt."""
+        """End the steps that the function has cancelled, and those that have timed out in an earlier attempt.
+
+        A queued step gets its outcome without running. For the running ones, return the action that cancels them.
+        """
         unwanted = [
             call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
         ]
@@ -186,8 +208,8 @@ class StepScheduler:
                 self._replay.calls.take_step(call)
                 if call not in self.running:
                     self._queue_outcome(call, self._describe_stop(call))
-        calls = [call for call in self.running if call.is_cancelled and call not in self._cancelled]
-        self._cancelled.update(calls)
+        calls = [call for call in self.running if call.is_cancelled and call not in self._asked_to_stop]
+        self._asked_to_stop.update(calls)
         return CancelSteps(sorted(calls, key=lambda call: call.number)) if calls else None
 
     def _describe_stop(self, call: Call) -> Failed | Returned:
@@ -196,22 +218,27 @@ class StepScheduler:
         return Failed(create_timeout_error(call, self._context, call.timeout.stack))
 
     def await_synchronous(self) -> Action | None:
-        """Wait for the synchronous step, if any. If it should no longer start, withdraw it from the thread pool."""
+        """Wait for the synchronous step, or return None if there is none.
+
+        Try to withdraw it if the workflow is being cancelled, if the attempt must stop, or if another peer should run
+        it because this one is draining or has had no free thread for `THREAD_WAIT_MS`.
+        """
         call = self._synchronous
         if call is None:
             return None
-        if (action := self.record()) is not None:  # The function sees these outcomes later, but a crash keeps them.
+        # Async steps may end meanwhile. Their outcomes are written now, so that a crash does not repeat these steps.
+        if (action := self.record()) is not None:
             return action
-        if call in self._cancelled:
+        if call in self._asked_to_stop:  # The withdrawal has been tried. The host reports the step's end either way.
             return self.wait()
-        left_ms = self._synchronous_at_ms + THREAD_WAIT_MS - self._context.elapsed_ms
+        withdraw_in_ms = self._synchronous_started_ms + THREAD_WAIT_MS - self._context.elapsed_ms
         is_cancelling = self._replay.has_cancellation_from(self._replay.cursor)
         # The workflow can move to another peer only if that interrupts no other step.
-        may_move = len(self.running) == 1 and (left_ms <= 0 or self._journal.page.is_draining)
+        may_move = len(self.running) == 1 and (withdraw_in_ms <= 0 or self._journal.page.is_draining)
         if is_cancelling or may_move or self._context.peek_stop_reason():
-            self._cancelled.add(call)
+            self._asked_to_stop.add(call)
             return CancelSteps([call])  # This has no effect if the step has a thread by now.
-        return self.wait(left_ms) if left_ms > 0 else self.wait()
+        return self.wait(withdraw_in_ms) if withdraw_in_ms > 0 else self.wait()
 
     def abandon(self) -> None:
         """Discard all further outcomes, because the function has ended."""
@@ -221,22 +248,24 @@ class StepScheduler:
     # --- Outcomes ---
 
     def on_timed_out(self, call: Call, stack: str) -> None:
+        """Have the timeout written at once, so that it counts even if the worker must be killed to end the step."""
         if call in self.running:
             self._timed_out.add(call)
             self._replay.write_buffer.add(TimedOut(stack, call.id))
             self._journal.must_flush = True
 
     def on_ended(self, call: Call, outcome: AttemptOutcome | None) -> None:
+        """Keep the outcome of a step for `record`. None means that it was withdrawn, so it is queued again."""
         if call not in self.running:
             return  # The function has ended, or the step was rejected before it stopped.
         self.running.remove(call)
-        self._cancelled.discard(call)
+        self._asked_to_stop.discard(call)
         self._timed_out.discard(call)
         if call is self._synchronous:
             self._synchronous = None
         if outcome is None:
             self._replay.calls.return_step(call)
-            self.has_withdrawn = True
+            self.has_withdrawn_step = True
         else:
             self._outcomes.append((call, outcome))
 
@@ -249,7 +278,7 @@ class StepScheduler:
         journal = self._journal
         while self._outcomes:
             call, outcome = self._outcomes[0]
-            self.has_recorded = True
+            self.has_recorded_outcome = True
             if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects or find_blobs(outcome.result)):
                 if not journal.can_write_all:
                     return journal.write()
@@ -264,13 +293,14 @@ class StepScheduler:
         return journal.write() if journal.must_flush else None
 
     def _on_effects_answered(self, call: Call, outcome: Succeeded, rejection: Refused | None) -> None:
-        """Fail or snooze a step whose side effects the cluster has rejected."""
+        """Fail a step whose side effects the cluster has rejected, or snooze it if they only have to wait."""
         if rejection is None:
             return
         if rejection.reason not in DELAYING_REJECTIONS:
             self._outcomes.appendleft((call, Failed(to_staging_error(rejection))))
             return
-        # The files of large values belong to this attempt, so a step that has written one has to run again.
+        # After a quota's delay, the next try only writes the kept outcome. The step must run again instead if the
+        # configuration has changed, or if it has written a large value, whose file belongs to this attempt.
         values = [outcome.result, *map(all_arguments, outcome.staged)]
         values += [task.signal.value for task in outcome.staged if task.signal is not None]
         if rejection.reason == "delayed" and not any(map(find_blobs, values)):
@@ -283,7 +313,7 @@ class StepScheduler:
         """Add the outcome of a step to the write buffer. Return False if it concerns the whole attempt instead."""
         if isinstance(outcome, Succeeded):
             ended = Ended(call.id, outcome.result)
-        elif call.is_cancelled:
+        elif call.is_cancelled:  # An entry with neither result nor error means that the call was cancelled.
             ended = Ended(call.id)
         elif isinstance(outcome, Snoozed):
             ended = Ended(call.id, retry_ms=outcome.delay_ms)
@@ -299,6 +329,7 @@ def _has_hung_attempt(call: Call) -> bool:
     """Return whether a whole attempt has timed out inside this step, as happens if the step holds the GIL."""
     if call.timeout is None or call.timeout.call is not None:
         return False
+    # The stack is the text of a traceback, in which each frame's line ends with the name of its function.
     code = getattr(inspect.unwrap(call.payload.handler.function), "__code__", None)
     return code is not None and f" in {code.co_name}\n" in call.timeout.stack
 
@@ -309,6 +340,6 @@ def _retry_delay_ms(call: Call, failed: Failed) -> int | None:
     failures = 1 + sum([each.error is not None for each in call.tries])  # A snooze does not count.
     if failed.retry_override == "retry":  # The step has raised `RetryAfter`.
         return failed.delay_ms if retry is not None and failures <= retry.max else None
-    if failed.retry_override:
+    if failed.retry_override:  # Any other override, such as that of `Fail`, forbids a retry.
         return None
     return next_retry_ms(retry, call.id, failures, failed.error)

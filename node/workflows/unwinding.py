@@ -32,7 +32,7 @@ class Unwinder:
         self._count += 1
         if self._count < UNWIND_PATIENCE:
             return error
-        if self._count == UNWIND_PATIENCE:
+        if self._count == UNWIND_PATIENCE:  # Tracing may begin now, so keep the trace function for `close`.
             self._trace = sys.gettrace()
         # A traceback starts at the frame that has caught the exception.
         catcher = self._last.__traceback__.tb_frame if self._last and self._last.__traceback__ else None
@@ -69,8 +69,12 @@ def release_frames(error: BaseException) -> None:
 
 
 def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, event: str, _argument: object) -> Any:
-    """Trace a frame, and raise `Unwind` when it goes back to before the call at which it has caught the last one."""
-    # The body of a `while True` loop ends with a jump, which may lead straight into the `try` block.
+    """Trace a frame, and raise `Unwind` when it goes back to before the call at which it has caught the last one.
+
+    That place is the start of its loop, which is outside the `try` block.
+    """
+    # The jump at the end of a `while True` loop may lead straight into the `try` block, so the exception is raised at
+    # that jump already.
     is_repeating = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
     if event == "line" and (is_repeating or frame.f_lasti < call_offset):
         raise Unwind

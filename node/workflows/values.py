@@ -55,7 +55,11 @@ class RecordedValues:
         self.encodings = RecordedEncodings(replay.observations, store, self._attach)
 
     def read_argument(self, converter: Converter, argument: Argument, is_accepted: bool) -> Any:
-        """Convert an argument of the workflow. Unless it `is_accepted` already, this may raise `ConversionError`."""
+        """Convert an argument of the workflow. Only its first conversion may raise `ConversionError`.
+
+        That conversion runs the validators. It is over if the caller says that the argument `is_accepted`, if the code
+        has run, or if the journal has a record of the argument. The value is then restored instead.
+        """
         source = Observed("argument", argument.name[:TEXT_MAX])
         was_read = self._observations.has_progress
         if is_accepted or was_read or self._find(source):
@@ -64,14 +68,18 @@ class RecordedValues:
                 source, argument.codec, lambda: argument.value, converter.parse, subject, was_read=was_read
             )
         value, observed = self._accept(source, argument.codec, argument.value, argument.name)
-        # Without validators, the next attempt decides in the same way, and the write can be saved.
+        # The record is needed if it has a converted form, or if a validator could decide differently next time.
+        # Otherwise the next attempt gets the same value from the data, and the write can be saved.
         if observed != source or converter.traits.has_validators:
             self._observations.record(observed)
         self._record_types(source, value)
         return value
 
     def add_defaults(self, converter: Converter, arguments: Arguments) -> Arguments:
-        """Pass the original default for each omitted parameter whose default has changed since the workflow started."""
+        """Pass the original default for each omitted parameter whose default has changed since the workflow started.
+
+        To detect such a change, the first run records the defaults of the omitted parameters.
+        """
         positional, keywords = split_arguments(arguments)
         given = {*keywords, *[name for name, _ in converter.codecs.positional[: len(positional)]]}
         named = converter.codecs.named
@@ -91,7 +99,10 @@ class RecordedValues:
         return join_arguments(positional, {**keywords, **restored}) if restored else arguments
 
     def read_result(self, call: Call, converter: Converter | None, *, is_replaying: bool = False) -> Any:
-        """Convert the result of a call that has succeeded. The worker that produced it has accepted it."""
+        """Convert the result of a call that has succeeded. The worker that produced it has already validated it.
+
+        `converter` is None for a call by name. `is_replaying` says that an earlier attempt has run the reading code.
+        """
         assert call.outcome is not None
         stored = call.outcome.result or b""
         source = Observed("result", call.id, namespace=call.outcome.namespace)
@@ -99,28 +110,36 @@ class RecordedValues:
         codec = _UNTYPED if converter is None else converter.codecs.result
         if call.record.has_typed_result and isinstance(codec, AnyCodec):
             data = self._store.load(stored)
-            # The handler has lost its return annotation, without which "1.50" would no longer become a `Decimal`.
-            # Code without an annotation tags such values, so a tagged result is from the new code, and is safe.
+            # The handler has lost its return annotation, without which "1.50" would no longer become a `Decimal`. Only
+            # a string or a container with items can hide such a type. A handler without an annotation tags these values
+            # with their types, so a tagged result is from the new code, and is safe.
             if type(data) in (str, list, dict) and data not in ([], {}) and TAG_BYTES not in encode_json(data):
                 raise DivergenceError(f"the code can no longer convert {subject}: its annotation has been removed")
-        # New code may read a result that the old code has ignored, so the missing record of a typed one proves nothing.
+        # `was_read` takes the lack of a record of types as proof that the value was plain JSON. That is wrong for a
+        # typed result, which the old code may simply have ignored.
         was_read = is_replaying and not call.record.has_typed_result
         return self._restore(
             source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
         )
 
     def find_signal(self, signal: SignalDefinition, load_backlog: Callable[[str], None]) -> list[Any]:
-        """Return a list with the next value of a signal, or an empty one. Skip new values that do not convert."""
+        """Return a list with the next value of a signal, or an empty one, because None is a valid value.
+
+        The value stays unread. The values before it that do not convert are recorded as skipped and removed, and
+        `load_backlog` fetches the next one in case it is not in the journal yet.
+        """
         replay = self._replay
         while (position := replay.messages.peek(signal.name)) is not None:
             stored = replay.messages.signal_at(position).value
             if position not in self._observations.skipped_signals:
+                # The first conversion of a value always records an observation. Without one, no attempt has read this
+                # value, which is a divergence if an earlier attempt has already run past this place.
                 if not self._observations.find("signal", str(position)):
                     replay.check_first_read(signal.name)
                 try:
                     return [self.read_signal(signal, position, stored)]
                 except (ConversionError, msgspec.DecodeError, RecursionError) as error:
-                    problem = str(error).encode(errors="replace").decode()
+                    problem = str(error).encode(errors="replace").decode()  # The journal cannot store a lone surrogate.
                     self._observations.skip_signal(position, problem)
                     log.warning("Skipped a value of the signal %s: %s", signal.name, problem)
             replay.messages.take(signal.name)  # The value is skipped.
@@ -128,7 +147,10 @@ class RecordedValues:
         return []
 
     def read_signal(self, signal: SignalDefinition, position: int, stored: bytes) -> Any:
-        """Convert the value of a signal. If no attempt has read it before, this may raise `ConversionError`."""
+        """Convert the value of a signal, or restore it if the journal shows that an attempt has read it.
+
+        The first conversion records that read, or raises `ConversionError`.
+        """
         source = Observed("signal", str(position))
         parse = signal.converter.parse
         codec = signal.converter.codecs.named["value"]
@@ -136,7 +158,8 @@ class RecordedValues:
             subject = f"the value of the signal {signal.name} (entry {position})"
             return self._restore(source, codec, lambda: self._store.load(stored, parse), parse, subject, was_read=True)
         value, observed = self._accept(source, codec, self._store.load(stored, parse), "value")
-        self._record_types(source, value)  # It comes first, because a write may end between the two records.
+        # A write may end between the two records, and a read without recorded types would imply plain JSON.
+        self._record_types(source, value)
         self._observations.record(observed)
         return value
 
@@ -152,10 +175,11 @@ class RecordedValues:
             raise NoRoomError(f"cannot store a large value: {error}") from error
 
     def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
-        """Encode arguments that a validator rejects now, if it has accepted them before. Otherwise return None.
+        """Encode arguments that a validator has just rejected, if it has accepted them before. Otherwise return None.
 
-        The validators of an object ran when it was created. Other values were accepted if the journal has the call,
-        or if the workflow has received them with the same annotation.
+        A stricter validator must not make a replay raise an error. Values count as accepted if the journal has the
+        call, if the workflow has received them with the same annotation, or if they are objects, whose validators ran
+        when they were created.
         """
         with contextlib.suppress(ConversionError):
             with restoring():
@@ -172,7 +196,10 @@ class RecordedValues:
             argument.codec.encode(argument.value, True)
 
     def encode_signal(self, signal: SignalDefinition, value: Any, target: str) -> Any:
-        """Return the JSON form of a value for another workflow. Validators apply as in `encode_accepted`."""
+        """Return the JSON form of a value for another workflow.
+
+        A validator cannot reject a signal that the journal already has, or a value that `encode_accepted` allows.
+        """
         try:
             return signal.encode(value)
         except ConversionError:
@@ -199,6 +226,7 @@ class RecordedValues:
         if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
             return value, source
         with contextlib.suppress(DivergenceError):
+            # If a restoration of the original data gives the same value, no converted form is needed.
             restored, has_new_fields = restore_value(codec, data, name, validated=self.validated)
             if not has_new_fields and find_change(value, restored) is None:
                 return value, source
@@ -206,10 +234,12 @@ class RecordedValues:
             with restoring(validated=self.validated):
                 form = convert_named(name, codec.encode, value, True)
         except ConversionError as error:
+            # The value has no JSON form, as with a secret, so each replay must convert the original data again. That is
+            # safe only if a second conversion gives the same value.
             if find_change(value, convert_named(name, codec.decode, data)) is not None:
                 problem = "the value differs each time that it is converted, and a workflow cannot record it"
                 raise ConversionError(f"{problem}: {error.problem}", error.path) from None
-            return value, replace(source, is_verifiable=False)  # The type has no JSON form, as with a secret.
+            return value, replace(source, is_verifiable=False)
         return value, self._attach(source, form)
 
     def _restore(
@@ -226,7 +256,8 @@ class RecordedValues:
             was_read: Whether an earlier attempt has certainly given the value to the body.
         """
         forms = list(self._find(source))
-        # The original data of an argument or signal is no valid form if its validators have changed it.
+        # The original data is the oldest form. An argument or signal that has records is the exception, because its
+        # validators may have changed the data. Its first record is then the oldest form.
         if source.kind == "result" or not forms:
             forms.insert(0, source)
         *earlier, latest = forms
@@ -251,9 +282,9 @@ class RecordedValues:
                     if not has_new_fields:  # A renamed field would otherwise get its default, and lose its value.
                         return value
             raise
-        if has_new_fields and latest.is_verifiable:
+        if has_new_fields and latest.is_verifiable:  # Otherwise, the value has no JSON form to record.
             self._record_new_fields(source, codec, value, subject)
-        if not isinstance(codec, AnyCodec):
+        if not isinstance(codec, AnyCodec):  # Without an annotation, the data itself has tags for its types.
             self._record_types(source, value)
         return value
 
@@ -267,7 +298,10 @@ class RecordedValues:
             self._observations.record(replace(record, value=encode_json(types.describe())))
 
     def _check_plain(self, source: Observed, data: Any, value: Any, subject: str) -> None:
-        """Check a value that an earlier attempt has read. Without recorded types, it was plain JSON or tagged."""
+        """Raise `DivergenceError` if a new annotation gives other types to data that was read as plain JSON.
+
+        An earlier attempt has read the value. If it has recorded no types, the value was plain JSON or had type tags.
+        """
         if type(value) in SCALARS or self._find(_identify_types(source)):
             return
         if not ValueTypes(value).is_plain and TAG_BYTES not in encode_json(data):
@@ -322,7 +356,11 @@ class RandomStream:
         return b"[%d,%d]" % (state[0], state[-1])
 
     def check(self) -> None:
-        """Compare the values that the code has used since it last waited with the journal, or record them."""
+        """Record how far the generator has advanced at this wait, or compare that with an earlier attempt's record.
+
+        A difference raises `DivergenceError`. If the code has not used the generator since the last check, nothing
+        happens.
+        """
         mark = self.read_mark()
         if mark == self._mark:
             return

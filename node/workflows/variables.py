@@ -21,7 +21,7 @@ def isolate_variables(source: contextvars.Context | None = None) -> contextvars.
     """Copy the variables of `source`, or by default those of the caller, together with the data in them."""
     variables = copy_variables(source)
     for variable, value in list(variables.items()):
-        is_copied = type(value) is decimal.Context  # `copy_variables` has done that.
+        is_copied = type(value) is decimal.Context  # `copy_variables` has already copied this kind of value.
         if is_copied or variable.name.startswith(_OPAQUE_PACKAGES):
             continue
         if (own := copy_data(value, _OPAQUE_PACKAGES)) is not value:
