@@ -289,7 +289,7 @@ class Node:
         self.peer.outbox.on_delivery = self.pool.report_outbox_delivery
         self.pool.request_listener = self._on_handler_request
         self._surviving_handlers = SurvivingHandlers(self.me.data)
-        self.pool.is_still_running = self._surviving_handlers.is_running
+        self.pool.has_surviving_handler = self._surviving_handlers.is_running
         self.pool.manifest_listener = self._advertise_handlers
         self.pool.supervisor.find_next_schedule_s = self._find_next_schedule_s
         self._advertise_handlers()

@@ -52,7 +52,15 @@ ArgumentReader = Callable[[Argument, bool], Any]
 def prepare_arguments(
     handler: Handler, context: Context, read: ArgumentReader | None = None, values: ValueStore | None = None
 ) -> TaskError | Suspend | None:
-    """Set the context's handler, and the arguments with which to call it. Return why the attempt ends instead."""
+    """Set the context's handler, and the arguments with which to call it.
+
+    Returns:
+        None if the handler can be called, an error if the attempt fails, or a `Suspend` that holds the task. Arguments
+        that belong to a workflow hold the task, because a deploy or a restored value may make them usable again.
+
+    Raises:
+        ValueLostError: A large value is unavailable, and the task is not held for that.
+    """
     context.definition = handler
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
@@ -65,10 +73,10 @@ def prepare_arguments(
         context.give_up_if_lost()
         is_durable = handler.is_workflow or attempt.has_recorded_arguments or attempt.types_digest
         if not is_durable or isinstance(error, NoRoomError) or context.find_stop_reason():
-            raise
+            raise  # The caller fails a plain task, and returns a stopped attempt or one without disk space.
         return stall("value_lost", f"the arguments are unavailable: {error}")
     except DivergenceError as error:
-        # The arguments of a step come from the same code.
+        # An inline step, which has an `origin`, got its arguments from the running code, so no deploy is the cause.
         return _make_error("BadArguments", str(error)) if context.origin else stall("diverged", str(error))
     except (MissingResult, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
         return _make_error("MissingResult" if isinstance(error, MissingResult) else "BadArguments", str(error))
@@ -114,7 +122,10 @@ def _read_argument(argument: Argument, is_recorded: bool) -> Any:
 
 
 def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read: ArgumentReader | None) -> None:
-    """Replace JSON arguments in place with their values."""
+    """Replace JSON arguments in place with their values. `read`, if given, converts each one.
+
+    Arguments that a workflow has recorded were valid once, so a mismatch raises `DivergenceError`: the code changed.
+    """
     converter = handler.converter
     is_recorded = attempt.has_recorded_arguments
     try:
@@ -126,7 +137,7 @@ def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read:
     if read is None and not is_recorded:
         converter.decode_arguments(arguments)
         return
-    # No annotation of this handler has checked the results of other tasks yet.
+    # An argument that refers to another task's result was recorded without that value, so it is validated as new.
     stored = msgspec.json.decode(attempt.args) if is_recorded and RESULT_MARKER in attempt.args else []
     unchecked = {each.name for each in converter.locate_arguments(stored) if may_have_references(each.value)}
     for argument in converter.locate_arguments(arguments):
@@ -146,7 +157,7 @@ def _decode_arguments(
     references = None
     decode = converter.parse
     if has_marker(attempt.args, RESULT_MARKER):
-        # A result that the arguments do not use may be large, or even lost.
+        # A large result is loaded only if the arguments name its task, because it is costly and may even be lost.
         results = attempt.results.items()
         used = {task: result for task, result in results if not find_blobs(result) or task.encode() in attempt.args}
         attempt = msgspec.structs.replace(attempt, results=used)
@@ -163,7 +174,7 @@ def _decode_arguments(
     if references and references.needs_annotations and not handler.name.startswith("builtin."):
         references = _References(attempt, references.typed, values.load)
         kept = references.fill(encode_or_keep)
-        if type(kept) is type(arguments):
+        if type(kept) is type(arguments):  # `restore_results` walks both by the same keys or positions.
             converter.restore_results(arguments, references.fill(encode_untyped), kept)
     return arguments
 
@@ -230,15 +241,16 @@ class _References:
 
 
 def encode_result(value: object, handler: Handler, context: Context) -> bytes | TaskError:
-    """Return the stored form of the handler's return value."""
+    """Return the stored form of the handler's return value, or an error if it is not serializable or too large."""
     max_bytes = context.settings.limits.result_bytes
+    # The result of a step or of a child task is copied into its workflow's journal, which has its own inline limit.
     may_be_journaled = context.origin is not None or context.parent is not None
     inline_bytes = JOURNALED_INLINE_BYTES if may_be_journaled else INLINE_BYTES
     try:
         data = _convert_result(value, handler, context)
         result, size = context.open_values().dump(data, max_bytes, inline_bytes=inline_bytes)
     except OSError:
-        raise
+        raise  # Writing a blob has failed, which is no fault of the value.
     # Encoding a user-defined value can raise anything.
     except Exception as error:  # noqa: BLE001
         problem = f"{handler.name} returned a {type(value).__name__} that cannot be stored as JSON: {error}"
@@ -258,7 +270,7 @@ def _convert_result(value: object, handler: Handler, context: Context) -> Any:
     except ConversionError:
         if not is_durable or not was_validated(converter.codecs.result, value, _list_validated(handler, context)):
             raise
-    with restoring():
+    with restoring():  # The value was accepted before, so it is encoded in the mode for stored values.
         return converter.encode_result(value)
 
 

@@ -79,7 +79,7 @@ class _Call:
         else:
             outcome = _fail(problem, self.context) if isinstance(problem, TaskError) else problem
         if isinstance(outcome, Failed):
-            self.failure = outcome
+            self.failure = outcome  # It is raised later, inside the middleware, which must see every failure.
             return None
         return outcome
 
@@ -111,7 +111,7 @@ class _Call:
     def conclude(self) -> AttemptOutcome:
         """Return the outcome of an attempt whose middleware has ended without an exception."""
         context = self.context
-        context.staging_pid = None
+        context.staging_pid = None  # No more effects can be staged.
         if self.failure is not None:
             return self.failure
         if self.result is None:
@@ -124,9 +124,9 @@ class _Call:
         """Return the outcome of an attempt whose handler or middleware has raised. An earlier `failure` wins."""
         if self.failure is None:
             return _outcome_from_exception(exception, self.context)
-        self.context.staging_pid = None
-        if not isinstance(exception, _WorkerError):
-            with contextlib.suppress(Exception):  # See `log_failure`.
+        self.context.staging_pid = None  # No more effects can be staged.
+        if not isinstance(exception, _WorkerError):  # A `_WorkerError` stands for `failure`, which has been logged.
+            with contextlib.suppress(Exception):  # An application's log handler can raise anything.
                 log.error("A middleware raised an exception in a failed attempt", exc_info=exception)
         return self.failure
 
@@ -170,7 +170,7 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
         with contextlib.ExitStack() as stack:
             enter_scopes(stack, context)
             for middleware in context.hooks.attempt_middleware:
-                if not middleware.is_async:
+                if not middleware.is_async:  # Async middleware applies only to async handlers.
                     stack.enter_context(_as_context_manager(middleware.function(context), call))
             call.raise_if_failed()
             try:
@@ -204,10 +204,11 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
         await await_until_stopped(_call_async(call), context)
         return call.conclude()
     except GeneratorExit:
-        raise
+        raise  # The coroutine is being closed, so nothing awaits an outcome.
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
-        # An attempt cannot be requeued without a quorum, and one that runs alone has cancelled itself.
+        # An attempt that a neighbour has cancelled is requeued. That needs a quorum, which `fence` shows. With a
+        # `group_size` of 1, it has no neighbours, and has therefore cancelled itself.
         if _is_foreign_cancellation(exception, context) and context.fence and context.assignment.group_size != 1:
             return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
         return call.conclude_after(exception)
@@ -329,10 +330,10 @@ def _fail(error: TaskError, context: Context, retry_override: RetryOverride = ""
 def _outcome_from_exception(exception: BaseException, context: Context) -> AttemptOutcome:
     """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
     context.give_up_if_lost()
-    if context.find_stop_reason():
+    if context.find_stop_reason():  # The request to stop may have caused the exception, so it is no failure.
         return Returned(context.find_stop_reason())
     if isinstance(exception, NoRoomError):
-        return NO_ROOM
+        return NO_ROOM  # This peer's disk is too full for a large value, but another peer can run the task.
     if isinstance(exception, FrozenInstanceError) and "__traceback__" in str(exception):
         # `contextlib` assigns to an exception that passes through a middleware, which fails for a frozen dataclass.
         exception = exception.__context__ or exception
@@ -359,7 +360,11 @@ def _is_over_limit(context: Context) -> bool:
 
 
 def _find_instruction(exception: BaseException) -> Fail | RetryAfter | Snooze | None:
-    """Return the instruction that decides the outcome. In an exception group, `Snooze` must not hide a failure."""
+    """Return the `Fail`, `RetryAfter` or `Snooze` that decides the outcome, or None for an ordinary failure.
+
+    In an exception group, they take precedence in this order, and the longest delay wins. `Snooze` counts only if the
+    group has nothing else, because it must not hide a failure.
+    """
     leaves = flatten_group(exception)
     # The error of another task has that task's exception class, but is no instruction for this one.
     own = [leaf for leaf in leaves if find_origin(leaf) is None]
@@ -380,7 +385,7 @@ def _create_exception(error: TaskError) -> Exception:
 def log_failure(context: Context, error: TaskError, exception: BaseException | None = None) -> None:
     """Log a failed attempt. If no exception caused the failure, log one that has the error's type and message."""
     if context.is_dry_run:
-        return
+        return  # The attempt only checks new code, and no real task has failed.
     if exception is None:
         exception = _create_exception(error)
     # An application's log filter or handler can raise anything, and must not change the attempt's outcome.

@@ -87,7 +87,8 @@ def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
 
 
 def _describe(exception: BaseException, message_chars: int, attributes_bytes: int) -> RaisedError:
-    # A caller finds each class through its bases, so a very deep hierarchy keeps the general ones.
+    """Return the classes, message, code and attributes of an exception, within the given sizes."""
+    # Of a very deep hierarchy, the most general classes are kept, so that `except` with a base class still matches.
     classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
     importable = [cls for cls in classes if may_match(cls) and is_importable(cls)]
     try:

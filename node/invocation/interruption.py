@@ -135,14 +135,17 @@ def _find_stack(frame: FrameType | None, *, in_child_task: bool = False) -> tupl
     """Return the attempt or step that a thread's innermost frame works for, and its frames, outermost first.
 
     With `in_child_task`, look for an asyncio task that a handler has started instead, as `gather` and `wait_for` do.
+    Return `(None, [])` if the thread runs no such code.
     """
     frames: list[FrameType] = []
     context = None
     while frame is not None:
         if frame.f_code is call_interruptibly.__code__ or frame.f_code is await_interruptibly.__code__:
+            # The handler's own code begins at this frame, so the thread is in no child task.
             context = None if in_child_task else frame.f_locals.get("context")
             break
         if in_child_task and frame.f_code is asyncio.Handle._run.__code__:
+            # The event loop calls each task from this frame. The task has inherited its handler's context variables.
             context = current_in(frame.f_locals["self"]._context)
             break
         frames.append(frame)
@@ -165,7 +168,7 @@ def format_thread_stack(thread: int) -> str:
 
 
 def find_threads(context: Context, greenlet: Any = None, ignored: Container[int] = ()) -> dict[int, list[FrameType]]:
-    """Return the handler's frames in each thread that is running its code. Under gevent, pass its greenlet."""
+    """Return the handler's frames by thread. Under gevent, pass its greenlet, whose frames then have the key 0."""
     tops = _list_top_frames() if greenlet is None else {0: greenlet.gr_frame}
     stacks = {thread: _find_stack(frame) for thread, frame in tops.items() if thread not in ignored}
     return {thread: frames for thread, (owner, frames) in stacks.items() if owner is context and frames}
@@ -248,6 +251,7 @@ class Interruption:
                 continue
             self._announce()
             if self._greenlet is not None:
+                # Under gevent, the handler has no thread of its own, so the hub throws the exception into its greenlet.
                 self._greenlet.parent.loop.run_callback(self._throw_into_greenlet)
             elif signals_main_thread and thread == threading.main_thread().ident:
                 signal.pthread_kill(thread, signal.SIGURG)  # Unlike an asynchronous exception, it ends a blocking call.
@@ -282,7 +286,7 @@ class Interruption:
             raise Interrupted(self._context.cancelled.reason)
 
     def _claim(self, frame: FrameType | None) -> bool:
-        """Return whether the caller must raise `Interrupted` at `frame`. Only one caller gets True."""
+        """Announce an interruption if `frame` allows one, and return whether the caller is the first to raise it."""
         owner, frames = _find_stack(frame)
         if owner is not self._context or not _is_interruptible(frames):
             return False
@@ -295,7 +299,9 @@ class Interruption:
     def raise_on_return(self) -> None:
         """Raise `Interrupted` when the calling thread returns from Quorate's code to the handler.
 
-        A handler that gives up the GIL only inside Quorate's code could otherwise never be seen outside it.
+        A handler that gives up the GIL only inside Quorate's code could otherwise never be seen outside it. This
+        uses the thread's profile function, so it does nothing under a profiler, or under gevent, whose greenlets share
+        a thread.
         """
         if not self._context.notifier.is_interrupted and self._greenlet is None and sys.getprofile() is None:
             sys.setprofile(self._on_profile_event)
@@ -308,7 +314,7 @@ class Interruption:
         has_left_handler = owner is None or not frames
         if has_left_handler or _is_interruptible(frames):
             sys.setprofile(None)
-            # After `__enter__`, the exception would skip the matching `__exit__`.
+            # After `__enter__`, the exception would skip the matching `__exit__`. A finalizer would ignore it.
             if frame.f_code.co_name not in ("__enter__", "__aenter__", "__del__"):
                 self.raise_in(frame.f_back)
 

@@ -82,6 +82,7 @@ def capture_log_records() -> None:
 
     def handle_unless_replaying(logger: logging.Logger, record: logging.LogRecord) -> None:
         context = current_or_none()
+        # The worker's own records, such as that of a failure, are new even during a replay.
         if context is None or not context.is_replaying or logger.name == "quorate.worker":
             handle(logger, record)
 
@@ -130,6 +131,8 @@ class LineBuffer:
         """The text after the last newline, by attempt and by whether it may appear in the attempt's log."""
 
     def write(self, context: Context, text: str) -> None:
+        """Pass on the lines that `text` completes, and keep the rest. This may also interrupt the handler."""
+        # Text that may belong to another namespace is kept apart, so that it never joins a line of the attempt's log.
         key = (context, context.recorder is not None and context.recorder.is_attributable())
         *lines, rest = (self.unfinished.pop(key, "") + text).split("\n")
         if len(rest) >= LINE_MAX_CHARS:
@@ -166,7 +169,7 @@ class CopyingStream:
     def write(self, text: str, /) -> int:
         if (context := current_or_none()) is not None and isinstance(text, str):
             if context.is_replaying:
-                return len(text)
+                return len(text)  # An earlier attempt of the workflow has written this text.
             self._lines.write(context, text)
         return self._stream.write(text)
 
@@ -239,6 +242,7 @@ def capture_printed_lines(formatter: logging.Formatter) -> None:
             stream.flush()
             setattr(sys, name, replacement := TaskStream(stream, name, formatter))
             _line_buffers[name] = replacement.lines
+            # A forked child would otherwise repeat the parent's unfinished lines.
             register_at_fork(after_in_child=replacement.lines.unfinished.clear)
             register_at_fork(after_in_child=functools.partial(_reset_buffer, replacement))
         register_at_fork(after_in_child=functools.partial(_reset_buffer, getattr(sys, f"__{name}__")))

@@ -67,7 +67,8 @@ class SessionScope:
         if caller is not None and caller.is_active and _unwrap(caller).in_transaction():
             return shared
         options = {}
-        if caller is not None and isinstance(_unwrap(caller).bind, Connection):  # The test's external transaction.
+        # A test may bind its session to a connection that it rolls back afterwards. New sessions then use that too.
+        if caller is not None and isinstance(_unwrap(caller).bind, Connection):
             options = {"bind": caller.bind, "join_transaction_mode": _unwrap(caller).join_transaction_mode}
 
         def create() -> Any:
@@ -99,19 +100,23 @@ class SessionScope:
         try:
             self._release(is_async=False)
             if any(map(_is_async, (*self._created, *self.in_transaction))):
-                # `AsyncSession.close` works in the same way.
+                # An async driver needs SQLAlchemy's greenlet, and the shield lets it finish despite a cancellation.
                 await asyncio.shield(greenlet_spawn(self._release, is_async=True))
         finally:
             self._leave()
 
     def _release(self, *, is_async: bool) -> None:
-        """Close the attempt's own sessions and roll back its other transactions, unless they are still in use."""
+        """Close the attempt's own sessions and roll back its other transactions, for async or synchronous drivers.
+
+        A session stays open if it belongs to a thread or asyncio task that outlives the handler.
+        """
         for sessions, release in ((self._created, "close"), (self.in_transaction, "rollback")):
             for session, user in sessions.copy().items():
                 if _is_async(session) is is_async and (user is self._handler or _has_ended(user)):
                     getattr(session, release)()
 
     def _leave(self) -> None:
+        """End the scope. Raise if another attempt has rolled back this one's changes, so that it cannot succeed."""
         self.is_active = False
         _scope.reset(self._token)
         for session in self.in_transaction.copy():

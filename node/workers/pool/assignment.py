@@ -74,7 +74,7 @@ def use_capacity(capacity: Capacity, job: WorkerJob, mode: StartMode, *, has_wor
         waiting = capacity.waiting_for_isolated + 1
         return capacity._replace(free_threads=capacity.free_threads - 1, waiting_for_isolated=waiting)
     if mode is StartMode.PREFETCH and (not has_worker or capacity.waiting_for_isolated):
-        # A later attempt would take the next free thread away from the one that waits.
+        # An attempt stays in the pool's queue. Prefetched attempts get free threads first, and would overtake it.
         return capacity._replace(may_prefetch=False)
     return capacity
 
@@ -132,8 +132,10 @@ def choose_for_prefetch(job: WorkerJob, candidates: Candidates) -> Worker | None
     if job.isolated or job.may_need_core:
         return None  # Its worker is chosen when a thread is free, because it should have a process or a core to itself.
     if candidates.is_pinned:
+        # Only these workers will do, because one has cached the workflow or because they are reserved for suspects.
+        # If the chosen one has no thread, the pool grants it one as soon as one is free.
         return choose_shared(candidates.workers)
-    # Only a worker that has a thread can start the attempt without a message from the peer.
+    # A worker that has a thread can start the attempt when that thread is free, without a message from the peer.
     return choose_shared([worker for worker in candidates.workers if worker.thread_limit])
 
 
@@ -146,5 +148,6 @@ def choose_isolated(job: WorkerJob, serving: list[Worker], *, can_start_worker: 
     for worker in idle:
         if not job.is_async or worker.affinity.suits(job):
             return worker
+    # Any idle worker has seen another namespace. One is used anyway if enough are idle or no other can be started.
     should_start_worker = can_start_worker and len(idle) < NAMESPACE_WORKERS
     return idle[-1] if idle and not should_start_worker else None

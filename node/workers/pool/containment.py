@@ -64,16 +64,18 @@ class Containment:
         self._on_abandoned = on_abandoned
 
     def check(self, now: float, elapsed_s: float) -> None:
+        """Check each running shared worker. `elapsed_s` is how long the peer has run since the previous check."""
         for worker in self._supervisor.workers:
             is_ending = bool(worker.kill_reason) or worker.stop_deadline is not None
             if worker.ready and not worker.isolated and not is_ending:
                 self._check_worker(worker, now, elapsed_s)
 
     def _check_worker(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        """Record what the attempts are executing, credit those that a stall delays, and respond to the stall."""
         worker.watch.sample(elapsed_s)
         synchronous_calls = [activity for activity in worker.watch.activities if not activity.kind.must_yield]
         for job in find_jobs(worker, synchronous_calls):
-            job.executed_at = now
+            job.seen_in_sync_call_at = now
         _credit_loop_delay(worker, now, elapsed_s)
         if worker.is_gil_held:
             self._check_gil(worker, now)
@@ -95,16 +97,18 @@ class Containment:
         has_holder_timed_out = any(job.cancel_reason == "timeout" for job in holders)
         if not has_holder_timed_out and not self._is_overdue(worker, worker.heartbeat.silent_s, now):
             return
-        if worker.dumped_at < hold.began_at:
+        if worker.dumped_at < hold.began_at:  # The dump shows where the holder is, and takes up to `DUMP_S`.
             worker.dump_stacks(now)
         if now - worker.dumped_at >= DUMP_S:
             self._respond_to_gil_hold(worker, holders)
 
     def _respond_to_gil_hold(self, worker: Worker, holders: Mapping[WorkerJob, Activity]) -> None:
+        """Blame the holders of the GIL, or all attempts if none is known. Then kill, evacuate or retire the worker."""
         _blame(worker, holders or dict.fromkeys(worker.running_jobs), "held the GIL")
-        if holders and all(self._clock.now() >= job.stuck_at for job in holders):
+        if holders and all(self._clock.now() >= job.stuck_deadline for job in holders):
             self._supervisor.kill(worker, "a handler held the GIL and did not stop")
         elif any(activity.kind.must_yield for activity in holders.values()):
+            # An asyncio task or a workflow's function must never run for long, so its neighbours do not wait for it.
             self._begin_evacuation(worker, "a handler held the GIL")
         else:
             # A synchronous handler may be slow until its timeout, so only new attempts go elsewhere.
@@ -120,7 +124,7 @@ class Containment:
         blocking = [watch.on_loop] if watch.on_loop and watch.loop_blocked_s >= STALL_S / 2 else []
         loop_users = [job for job in worker.running_jobs if job.is_async or job.is_workflow]
         _blame(worker, find_jobs(worker, blocking) or dict.fromkeys(loop_users), "blocked the event loop")
-        if worker.is_process:
+        if worker.is_process:  # A worker in this process cannot be replaced.
             self._begin_evacuation(worker, "a handler blocked the event loop")
 
     def _is_overdue(self, worker: Worker, stalled_s: float, now: float) -> bool:
@@ -135,11 +139,11 @@ class Containment:
 
     def _evacuate(self, worker: Worker, now: float) -> None:
         """Move the innocent attempts out of a worker, and kill it once no synchronous handler or step is executing."""
-        not_executing = [job for job in worker.running_jobs if now - job.executed_at >= ABANDON_AFTER_S]
+        not_executing = [job for job in worker.running_jobs if now - job.seen_in_sync_call_at >= ABANDON_AFTER_S]
         innocent = [job for job in not_executing if not job.fault]
         if innocent or any(not job.fault for job in worker.stopping.values()):
             worker.has_innocent_attempts = True
-        if len(not_executing) != len(worker.running_jobs):
+        if len(not_executing) != len(worker.running_jobs):  # A synchronous handler or step keeps the worker alive.
             self._abandon(worker, innocent)
         # Abandoned attempts keep their connections and child processes for as long as their worker lives. A culprit
         # that is alone may finish, which saves running it again, unless its worker would prevent the start of another.
@@ -163,15 +167,16 @@ class Containment:
 def _credit_loop_delay(worker: Worker, now: float, elapsed_s: float) -> None:
     """Add the time since the previous check to the delay of each attempt that waits for a stalled event loop."""
     watch = worker.watch
-    # Shorter pauses are ordinary work. A longer one counts from its beginning.
+    # A pause below `DELAYED_AFTER_S` is ordinary work. The first check beyond it counts the whole pause so far.
     delay_s = elapsed_s if watch.is_delaying else worker.stalled_s
     watch.is_delaying = worker.stalled_s >= DELAYED_AFTER_S
     if not watch.is_delaying or not worker.has_neighbours:
         return
+    # The cause of a stall gets no credit. If no asyncio task is on the loop, any executing thread may be the cause.
     possible_causes = find_jobs(worker, watch.activities if watch.on_loop is None else [watch.on_loop])
     for job in worker.running_jobs:
         # A synchronous handler that is not executing has returned a coroutine, which needs the loop too.
-        needs_loop = job.is_async or job.is_workflow or job.executed_at < now
+        needs_loop = job.is_async or job.is_workflow or job.seen_in_sync_call_at < now
         if needs_loop and job not in possible_causes:
             job.delayed_s += min(delay_s, now - job.started_at)
 
@@ -193,12 +198,16 @@ def blame_for_exit(worker: Worker) -> None:
     is_blame_assigned = worker.evacuation_reason or any(job.next_group_size for job in jobs)
     if worker.kill_reason and is_blame_assigned:
         return
+    # If no attempt is known to have been executing, all started ones are suspects.
     suspects = find_crashed(worker) or dict.fromkeys(worker.running_jobs)
     _blame(worker, suspects, "was running when the worker ended")
 
 
 def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault: str) -> None:
-    """Log the attempts that may be at fault, and decide where they run next if they are lost."""
+    """Log the attempts that may be at fault, and limit how many neighbours they have if they must run again.
+
+    A single suspect is the culprit, and next runs alone. `fault` continues the sentence "this attempt".
+    """
     if len(suspects) != 1:
         _bisect(worker, suspects)
         return

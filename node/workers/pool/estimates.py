@@ -54,6 +54,7 @@ class HandlerEstimate:
         """
         if self.ran_ms is None:
             return 0
+        # The lower bound prevents a division by zero.
         pace_ms = max(self.ran_ms, no_progress_ms, PREFETCH_MS / MAX_PREFETCH)
         return min(MAX_PREFETCH, threads * int(PREFETCH_MS / pace_ms))
 

@@ -62,7 +62,8 @@ class HeartbeatWatch:
         has_thread_beat = thread_beat_at != self._thread_beat_at
         self._heartbeats = heartbeats
         self._thread_beat_at = thread_beat_at
-        # If a handler holds the GIL repeatedly, the event loop may get no turn in between, but it is not blocked.
+        # The end of a hold of the GIL counts as a main heartbeat. If a handler holds the GIL repeatedly, the event loop
+        # may get no turn in between, and would otherwise look blocked.
         has_released_gil = has_thread_beat and self.threads_silent_s >= DELAYED_AFTER_S
         self.silent_s = 0.0 if has_main_beat or has_released_gil else self.silent_s + elapsed_s
         self.threads_silent_s = 0.0 if has_thread_beat else min(self.silent_s, self.threads_silent_s + elapsed_s)
@@ -84,6 +85,7 @@ class CpuWatch:
         self._cpu_s = 0.0
 
     def sample(self, pid: int, now: float) -> None:
+        """Update `is_saturated`, unless too little time has passed since the previous measurement."""
         period_s = now - self._measured_until
         if period_s >= CPU_SAMPLE_S:
             self.is_saturated = self._read_used_s(pid) / period_s >= SATURATED_CPU

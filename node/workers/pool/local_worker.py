@@ -91,7 +91,7 @@ class LocalWorker(Worker):
         self._is_delivery_scheduled = False
         messages = self._inbox[:]
         del self._inbox[: len(messages)]  # Another thread may have appended a message since the copy.
-        if not self._is_exit_reported:
+        if not self._is_exit_reported:  # The threads of a killed worker may go on, but the pool has forgotten it.
             self._listener.on_messages(self, messages)
 
     def _transmit(self, messages: list[ToWorker]) -> None:

@@ -131,7 +131,7 @@ class WorkerPool:
         """Called when a worker has created or extended the log of an attempt."""
         self.activity_listener: Callable[[], None] = lambda: None
         """Called when the pool stops being idle."""
-        self.is_still_running: Callable[[TaskId], bool] = lambda _task: False
+        self.has_surviving_handler: Callable[[TaskId], bool] = lambda _task: False
         """Returns whether a task's handler has outlived an earlier peer, so that its next attempt must wait."""
         self.clock = RunningClock()
         """Measures the time that handlers and workers have to stop."""
@@ -150,12 +150,12 @@ class WorkerPool:
         self._async_jobs = 0
         """The number of `_jobs` that need no thread."""
         self._notices = PendingNotices()
-        self._awaiting_start: set[str] = set()
+        self._handlers_awaiting_worker: set[str] = set()
         """The handlers whose attempts were returned during a slow start. A new claim would only be returned again."""
         self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
         self._overall_estimate = HandlerEstimate()
         """The estimate over all attempts that need a thread."""
-        self._progress_at = time.monotonic()
+        self._thread_freed_at = time.monotonic()
         """The last time at which an attempt gave up its thread, or arrived while one was free."""
         self._checked_at = time.monotonic()
         self._check_timer: asyncio.TimerHandle | None = None
@@ -179,16 +179,17 @@ class WorkerPool:
             return
         job = self._create_job(attempt, traits)
         if self._thread_jobs < self.settings.max_threads:
-            self._progress_at = job.queued_at  # Time in which a thread was idle is not time without progress.
+            self._thread_freed_at = job.queued_at  # Time in which a thread was idle is not time without progress.
         self._jobs[job.key] = job
         self._async_jobs += not job.needs_thread
         self._queue.append(job)
         self._schedule_dispatch()
-        if self._check_interval_s != BUSY_CHECK_S:
+        if self._check_interval_s != BUSY_CHECK_S:  # The idle timer is too slow to watch an attempt.
             self._schedule_check()
 
     def _create_job(self, attempt: Attempt, traits: HandlerTraits) -> WorkerJob:
-        # A group of one is a culprit. An embedded peer keeps it in process, because a worker may lack its handler.
+        # A `group_size` of 1 marks a task that has stalled or ended a shared worker, and must now run alone. An
+        # embedded peer (`load_local`) keeps it in process, because a worker process may lack its handler.
         is_isolated_suspect = attempt.group_size == 1 and not traits.isolated and self.load_local is None
         isolated = traits.isolated or is_isolated_suspect
         uses_shared_thread = not isolated and not traits.is_async
@@ -213,7 +214,8 @@ class WorkerPool:
         """Pass new entries of a workflow's journal to its attempt."""
         if (job := self._jobs.get((task, fence))) is None:
             return
-        if not job.started_at:  # The attempt may still move to another worker, which reads what this page omits.
+        if not job.started_at:
+            # The attempt may still move to another worker, so it carries the page. That worker reads earlier entries.
             job.attempt = msgspec.structs.replace(job.attempt, journal=page)
         if job.worker is not None:
             job.worker.send(JournalNews(job.slot, page))
@@ -241,7 +243,7 @@ class WorkerPool:
         """Tell an attempt's worker of its cancellation or of the lost lease. Without a worker, it is returned soon."""
         if job.cancel_reason:
             job.stopped_at = min(job.stopped_at, self.clock.now())
-            job.stuck_at = job.stopped_at + CLEANUP_S
+            job.stuck_deadline = job.stopped_at + CLEANUP_S
         if job.worker is not None:
             job.worker.send(SignalAttempt(job.slot, job.cancel_reason, job.has_lost_lease))
         self._schedule_dispatch()
@@ -265,9 +267,9 @@ class WorkerPool:
         """Return how many attempts the pool may hold in total if the next one has this handler.
 
         That is the limit for the handler's kind of attempt, plus the attempts of the other kinds that the pool holds.
-        `ISOLATED_TASK` stands for any task that is isolated as a culprit.
+        `ISOLATED_TASK` stands for any *culprit*, which is a task that runs alone because it has harmed a shared worker.
         """
-        if self._unavailable_reason() or handler in self._awaiting_start:
+        if self._unavailable_reason() or handler in self._handlers_awaiting_worker:
             return 0
         traits = self.supervisor.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
         if traits.isolated and self.supervisor.isolation_problem:
@@ -301,7 +303,7 @@ class WorkerPool:
 
     def _count_prefetch(self, estimate: HandlerEstimate) -> int:
         are_threads_busy = self._thread_jobs >= self.settings.max_threads
-        no_progress_ms = (time.monotonic() - self._progress_at) * 1000 if are_threads_busy else 0.0
+        no_progress_ms = (time.monotonic() - self._thread_freed_at) * 1000 if are_threads_busy else 0.0
         return estimate.count_prefetch(self.settings.max_threads, no_progress_ms)
 
     def _unavailable_reason(self) -> str:
@@ -321,6 +323,7 @@ class WorkerPool:
             self._loop.call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
+        """Hand out the free threads and the queued attempts, and then send each worker its pending messages."""
         self._is_dispatch_scheduled = False
         free_threads = self._grant_threads_to_prefetched()
         if self._queue:
@@ -337,7 +340,7 @@ class WorkerPool:
         return self.settings.max_threads - sum([worker.thread_limit for worker in self.supervisor.workers])
 
     def _grant_threads_to_prefetched(self) -> int:
-        """Give the free threads to prefetched attempts, which have waited the longest. Return how many are left."""
+        """Give the free threads to attempts that are already queued in a worker. Return how many threads are left."""
         free_threads = max(0, self._count_free_threads())
         for worker in self.supervisor.workers:
             prefetched = worker.thread_jobs - worker.thread_limit
@@ -372,6 +375,7 @@ class WorkerPool:
             if not candidates.workers and self._is_grouped_suspect(job):
                 self.supervisor.request_for_suspects()
                 self._queue.append(job)
+            # Every serving worker would put an async handler beside another namespace, so a new one is needed.
             elif not candidates.workers and serving and not job.isolated:
                 namespaces_without_worker.add(job.attempt.namespace)
                 self._queue.append(job)
@@ -382,19 +386,23 @@ class WorkerPool:
             self.supervisor.request_shared(len(namespaces_without_worker))
 
     def _take_queue(self) -> list[WorkerJob]:
-        """Remove and return the queued attempts in order, except those that wait for an earlier handler to return."""
+        """Remove and return the queued attempts in order.
+
+        An attempt stays queued while a thread of a stopped embedded peer still runs its task. If it was asked to stop,
+        it is taken nevertheless, because the caller then only reports it.
+        """
         queue = assignment.order_queue(self._queue)
         self._queue = []
         taken: list[WorkerJob] = []
         for job in queue:
-            if self.is_still_running(job.attempt.task) and not job.stop_reason:
+            if self.has_surviving_handler(job.attempt.task) and not job.stop_reason:
                 self._queue.append(job)
             else:
                 taken.append(job)
         return taken
 
     def _is_grouped_suspect(self, job: WorkerJob) -> bool:
-        """Return whether an attempt is a suspect that shares a worker with other suspects."""
+        """Return whether an attempt may have harmed a shared worker, and now shares one only with such suspects."""
         return job.attempt.group_size > 1 and not job.isolated and self.load_local is None
 
     def _select_candidates(self, job: WorkerJob, serving: list[Worker]) -> Candidates:
@@ -403,6 +411,7 @@ class WorkerPool:
             suspect_workers = self.supervisor.serving(isolated=False, for_suspects=True)
             return Candidates(assignment.select_for_suspect(job, suspect_workers), is_pinned=True)
         cache_holder = self.workflows.find_worker(job) if job.is_workflow else None
+        # The worker that has the workflow in memory saves a replay, but one for suspects takes no other attempts.
         if cache_holder is not None and not cache_holder.for_suspects:
             return Candidates([cache_holder], is_pinned=True)
         suitable = assignment.select_for_namespace(job, serving)
@@ -421,6 +430,7 @@ class WorkerPool:
         return assignment.use_capacity(capacity, job, mode, has_worker=worker is not None)
 
     def _choose_worker(self, job: WorkerJob, mode: StartMode, candidates: Candidates) -> Worker | None:
+        """Return the worker for an attempt, or None if the attempt must stay in the pool's queue."""
         if mode is StartMode.WAIT:
             return None
         if mode is StartMode.PREFETCH:
@@ -428,6 +438,7 @@ class WorkerPool:
         if job.isolated:
             serving = self.supervisor.serving(isolated=True)
             return assignment.choose_isolated(job, serving, can_start_worker=self.supervisor.can_add_isolated)
+        # A CPU-bound attempt waits for a worker with a free core if a new one could be started and could take it.
         if job.may_need_core and not candidates.is_pinned and self.supervisor.can_add_shared(len(candidates.workers)):
             return assignment.choose_with_free_core(candidates.workers)
         return assignment.choose_shared(candidates.workers)
@@ -440,8 +451,8 @@ class WorkerPool:
         worker.assign(job)
         self.supervisor.on_assigned(worker, job)
 
-    def _take_back(self, job: WorkerJob) -> bool:
-        """Move an attempt that has not started from its worker to the queue. Return False if it has started."""
+    def _unassign_if_unstarted(self, job: WorkerJob) -> bool:
+        """Move an attempt from its worker, if it has one, to the queue. Return False instead if it has started."""
         if (worker := job.worker) is not None:
             if not worker.state.revoke(job.slot):
                 return False
@@ -451,10 +462,10 @@ class WorkerPool:
 
     def _return_waiting(self, jobs: Iterable[WorkerJob], reason: str) -> None:
         """Return to the cluster those of the attempts that no worker is running."""
-        returned = dict.fromkeys([job for job in list(jobs) if self._take_back(job)])  # This is an ordered set.
+        returned = dict.fromkeys([job for job in list(jobs) if self._unassign_if_unstarted(job)])  # An ordered set.
         if not returned:
             return
-        # An attempt that has neither a worker nor a place in the queue has run, and waits for `SIGNAL_GRACE_S`.
+        # An attempt that is not in the queue has run. `_on_finished` is delaying its failure after a stop signal.
         unstarted = set(self._queue)
         self._queue = [job for job in self._queue if job not in returned]
         for job in returned:
@@ -468,7 +479,7 @@ class WorkerPool:
         self._dispatch()
 
     def on_worker_ready(self) -> None:
-        self._awaiting_start.clear()
+        self._handlers_awaiting_worker.clear()
 
     def on_manifest_changed(self) -> None:
         self._estimates.clear()
@@ -495,26 +506,28 @@ class WorkerPool:
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         """Report the attempts that a worker had started, and queue its other attempts again."""
         self.workflows.on_worker_lost(worker)
-        if not self.supervisor.is_stopping and not worker.has_lost_server:
+        if not self.supervisor.is_stopping and not worker.has_lost_fork_server:  # Otherwise, no attempt is the cause.
             blame_for_exit(worker)
         self._release_stopping(worker)
         for job in list(worker.jobs.values()):
-            if not self._take_back(job):
+            if not self._unassign_if_unstarted(job):
                 self._on_attempt_lost(job, f"the worker process {description}")
 
     # --- Finished attempts ---
 
     def _on_finished(self, worker: Worker, message: AttemptFinished) -> None:
+        """Free an attempt's slot, update the estimates and the workflow cache, and report the attempt's outcome."""
         job = worker.release_slot(message.slot)
         if job is None:
             return  # The pool has taken the attempt back, or has already reported it.
-        self._awaiting_start.discard(job.attempt.handler)  # The next attempt can take this one's place.
+        self._handlers_awaiting_worker.discard(job.attempt.handler)  # The next attempt can take this one's place.
         if message.workflow is not None:
             self.workflows.on_finished(job, worker, message.workflow)
         if message.ran_ms:
             self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
         outcome = self._review_outcome(worker, job, message.outcome)
-        # A service manager signals every process, and a handler then fails because its child process has ended.
+        # A service manager sends its stop signal to every process, so a handler may fail only because its child
+        # process has ended. Such an attempt must not use up a retry.
         may_have_failed_by_signal = message.signalled and not job.cancel_reason
         if not may_have_failed_by_signal or not isinstance(outcome, Failed):
             self._report(job, outcome)
@@ -531,7 +544,8 @@ class WorkerPool:
         if _may_have_timed_out_in_stall(job, outcome):
             return _requeue_delayed(job, worker.bisected_group_size)
         if isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
-            # Another handler has cancelled this attempt's asyncio task, and it may have been any in the worker.
+            # A worker sets `group_size` if another handler has cancelled this attempt's asyncio task. That may have
+            # been any handler in the worker, so the attempt next runs with half as many neighbours.
             return Returned(outcome.reason, worker.bisected_group_size)
         if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
             # User code could have bypassed the validation in the worker.
@@ -543,13 +557,14 @@ class WorkerPool:
     def _report_signalled_failure(self, job: WorkerJob, failure: Failed) -> None:
         """Treat a signal that was not a shutdown like a crash, because the handler itself may send it every time."""
         if self._jobs.get(job.key) is not job:
-            return
-        if job.isolated or job.is_offline:
+            return  # The attempt has been returned to the cluster in the meantime, for example by `drain`.
+        if job.isolated or job.is_offline:  # It was alone and is thus at fault, or cannot be requeued without a quorum.
             self._report(job, failure)
         else:
-            self._report(job, Returned("the worker process received a signal", group_size=1))
+            self._report(job, Returned("the worker process received a signal", group_size=1))  # It next runs alone.
 
     def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
+        """Add a finished attempt to the estimates of its handler's duration and CPU time."""
         handler = job.attempt.handler
         if not worker.cpu.is_saturated and cpu_ms < SATURATED_CPU * ran_ms:
             # The attempt spent most of its time waiting, and not for the GIL, so the handler can share a core.
@@ -557,7 +572,7 @@ class WorkerPool:
             if job.may_need_core:
                 self._stop_waiting_for_core(handler)
         if job.needs_thread:
-            self._progress_at = time.monotonic()
+            self._thread_freed_at = time.monotonic()
             self._overall_estimate.add(ran_ms, cpu_ms)
         self._estimates[handler].add(ran_ms, cpu_ms)
 
@@ -595,7 +610,7 @@ class WorkerPool:
             job = next((each for each in worker.stopping.values() if each.key == (task, fence)), None)
         if job is None:
             return None
-        is_stopping = job.worker is None and bool(job.cancel_reason)
+        is_stopping = job.worker is None and bool(job.cancel_reason)  # `_report_stopping` has cleared `job.worker`.
         return job if job.worker is worker or is_stopping else None
 
     def _write_journal(self, job: WorkerJob, write: AppendJournal, reply: Callable[[RpcResponse], None]) -> None:
@@ -607,7 +622,7 @@ class WorkerPool:
 
         self._set_progress(job, math.inf)
         job.step_timeout_ms = write.step_timeout_ms
-        job.delayed_s = 0.0
+        job.delayed_s = 0.0  # Earlier delays must not extend the restarted timeout.
         self.request_listener(_bind_to_attempt(job.attempt, write), on_written)
 
     def _set_progress(self, job: WorkerJob, at: float) -> None:
@@ -622,29 +637,34 @@ class WorkerPool:
         job.cancel_reason = job.cancel_reason or message.reason
         job.stack = message.stack
         cleanup_s = 0.0 if message.reason == STUCK_STEP else CLEANUP_S  # A stuck step has already had that time.
-        job.stuck_at = self.clock.now() + cleanup_s
+        job.stuck_deadline = self.clock.now() + cleanup_s
         self._report_stopping(worker, job)
 
     def _on_interrupted(self, worker: Worker, slot: int) -> None:
-        """Drain a worker, because an exception at an arbitrary line may have left shared state inconsistent."""
+        """Drain a worker that interrupts a handler, and move its unstarted attempts to other workers.
+
+        An exception at an arbitrary line may leave shared state inconsistent. The handler has `CLEANUP_S` from now to
+        stop, and counts as stuck afterwards.
+        """
         self.supervisor.drain(worker, "a handler was interrupted")
         if job := worker.jobs.get(slot) or worker.stopping.get(slot):
-            job.stuck_at = self.clock.now() + CLEANUP_S
+            job.stuck_deadline = self.clock.now() + CLEANUP_S
         if worker.is_draining:  # A worker in this process cannot be replaced, and keeps its queue.
             for waiting in list(worker.jobs.values()):
-                self._take_back(waiting)
+                self._unassign_if_unstarted(waiting)
 
     def _on_attempt_lost(self, job: WorkerJob, reason: str) -> None:
         """Report a started attempt that can execute no more code, because its worker has ended or abandoned it."""
         assert job.worker is not None
         ran_ms = round((time.monotonic() - job.started_at) * 1000)
-        is_at_fault = job.isolated and not job.worker.has_lost_server
+        is_at_fault = job.isolated and not job.worker.has_lost_fork_server  # It had no neighbour to blame.
         job.worker.detach(job)
         has_timed_out = job.cancel_reason == "timeout" and not job.has_timed_out_in_stall
-        # In a shared worker, the cause may be a neighbour. Such an attempt is requeued below, if there is a quorum.
+        # In a shared worker, a neighbour may have caused the timeout, so the last branch requeues the attempt instead.
+        # That is impossible for an offline attempt, which runs without a quorum.
         if has_timed_out and (job.isolated or job.is_offline):
             self._report(job, self._decide_timeout_outcome(job))
-        elif job.stop_reason not in ("", "timeout"):
+        elif job.stop_reason not in ("", "timeout"):  # It was being stopped anyway, for example by a cancellation.
             self._report(job, Returned(job.stop_reason))
         elif self.supervisor.is_stopping:
             self._report(job, Returned("draining"))
@@ -718,6 +738,7 @@ class WorkerPool:
             self._schedule_dispatch()
 
     def _send_failures(self) -> None:
+        """Have a responsive shared worker log the pending failures. If there is none yet, they stay pending."""
         if self.problem or self.supervisor.is_stopping:
             self._notices.log_failures_in_peer()  # No worker can be expected soon.
             return
@@ -755,7 +776,7 @@ class WorkerPool:
             delay_s = idle_delay_s(self._loop.time())
         else:
             if self._check_interval_s == IDLE_INTERVAL_S:
-                self.activity_listener()
+                self.activity_listener()  # The pool was idle until now.
             self._check_interval_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
             delay_s = self._check_interval_s
         self.clock.tick(delay_s)
@@ -779,11 +800,15 @@ class WorkerPool:
         self.on_workers_changed()
 
     def _return_surplus(self, now: float) -> None:
-        """Return the prefetched attempts if the threads make no progress, or all waiting ones after a `problem`."""
+        """Return waiting attempts to the cluster, so that another peer can run them.
+
+        If this peer cannot run tasks, it returns all of them. If its threads make no progress, it returns the newest
+        ones, for which it has no thread.
+        """
         surplus = self._thread_jobs - self.settings.max_threads
         if self.problem:
             self._return_waiting(self._jobs.values(), "no_worker")
-        elif surplus > 0 and now - self._progress_at >= NO_PROGRESS_S:
+        elif surplus > 0 and now - self._thread_freed_at >= NO_PROGRESS_S:
             waiting = [job for job in self._jobs.values() if job.needs_thread and not job.started_at]
             self._return_waiting(waiting[-surplus:], "no_free_thread")
 
@@ -791,18 +816,20 @@ class WorkerPool:
         """Return the attempts that have waited too long for a worker, so that another peer can run them."""
         if self.supervisor.is_starting:
             late = [job for job in self._queue if job.has_waited(WORKER_WAIT_S, now)]
-            for job in late:
-                self._awaiting_start.add(ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler)
+            for job in late:  # Until a worker is ready, `slots_for` keeps the peer from claiming these tasks again.
+                self._handlers_awaiting_worker.add(ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler)
         else:
             late = [job for job in self._queue if job.has_waited(MAX_WAIT_S, now)]
-            self._awaiting_start.clear()
+            self._handlers_awaiting_worker.clear()
         self._return_waiting(late, "no_worker")
 
     def _check_job(self, worker: Worker, job: WorkerJob, now: float) -> None:
+        """Enforce an assigned attempt's limits on waiting, stopping and running, and notice if it needs no core."""
         started_at = job.started_at
         if not started_at:
             self._check_unstarted(worker, job, now)
         elif job.cancel_reason:
+            # A worker answers a request to stop with the handler's stack, which removes the attempt from its `jobs`.
             if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
                 self._stop_without_answer(worker, job, now)
         elif job.is_due(now, extension_s=min(job.delayed_s, MAX_EXTENSION_S)):
@@ -815,23 +842,24 @@ class WorkerPool:
     def _check_unstarted(self, worker: Worker, job: WorkerJob, now: float) -> None:
         """Move an attempt away from a worker that will not start it, or return it if it has waited too long."""
         if worker.is_stalled or worker.is_draining or worker.evacuation_reason:
-            self._take_back(job)
+            self._unassign_if_unstarted(job)
         elif job.has_waited(MAX_WAIT_S, now):
             self._return_waiting([job], "no_free_thread")
 
     def _stop_at_timeout(self, worker: Worker, job: WorkerJob) -> None:
         """Cancel an attempt that is due. If its neighbours have used up much of its time, it will be requeued."""
         if worker.is_gil_hold_unexamined:
-            return  # Within two seconds, the worker recovers, or the attempt is credited with the delay.
+            return  # A neighbour may hold the GIL. `Containment` soon finds out, and then adds to `job.delayed_s`.
         job.has_timed_out_in_stall = job.delayed_s >= MAX_EXTENSION_S
         is_still_delayed = job.has_timed_out_in_stall and worker.watch.is_delaying
         if job.has_timed_out_in_stall and not is_still_delayed:
             # The stall is over, so the attempt itself may hang. It must eventually be alone, and time out.
             job.next_group_size = worker.bisected_group_size
         self._cancel(job, "timeout")
-        is_executing = job.executed_at >= self._checked_at
+        is_executing = job.seen_in_sync_call_at >= self._checked_at
         if is_still_delayed and not worker.is_process and not is_executing:
-            # The loop may stay blocked for long, and the worker cannot be killed. It cancels the attempt when it can.
+            # A neighbour blocks the event loop of an in-process worker, which cannot be killed. The attempt is
+            # reported now, because the worker can cancel it only when the loop runs again.
             worker.detach(job)
             self._report(job, self._decide_timeout_outcome(job))
 
@@ -896,7 +924,11 @@ def _requeue_delayed(job: WorkerJob, group_size: int) -> Returned:
 
 
 def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> bool:
-    """Return whether a neighbour may have used up a handler's own timeout, such as that of `asyncio.timeout`."""
+    """Return whether a neighbour may have used up a handler's own timeout, such as that of `asyncio.timeout`.
+
+    The caller then requeues the attempt. This applies only to a plain task that was not asked to stop, and that runs
+    with a quorum.
+    """
     if job.delayed_s < STALL_S or job.cancel_reason or job.is_workflow or job.is_offline:
         return False
     # With `retry_override`, the handler has chosen the outcome itself, for example by raising `Fail`.

@@ -125,6 +125,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
         self._listener.on_messages(self, [])  # This makes the pool assign the attempts that have waited for room.
 
     def data_received(self, data: bytes) -> None:
+        """Read the worker's greeting, and afterwards its messages. Kill a worker that sends an invalid one."""
         if self._greeting is not None:
             self._read_greeting(self._greeting + data)
             return
@@ -159,7 +160,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
         # The reaper keeps the socket open, so the worker and its descendants have normally exited by now.
         self.retired = True
         self._transport = None
-        self._kill()
+        self._kill()  # This ends any that have not.
         self._await_exit()
 
     def _await_exit(self) -> None:
@@ -256,6 +257,7 @@ class ForkServer:
         return self._requested[-1]
 
     def on_message(self, message: FromWorker) -> None:
+        """Pass the server's answer to the `ForkedReaper` that waits for it."""
         match message:
             case WorkerForked(pid):
                 self._forked[pid] = self._requested.popleft()

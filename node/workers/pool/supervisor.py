@@ -160,7 +160,7 @@ class WorkerSupervisor:
         self._max_shared = settings.max_processes if load_local is None else 1
         """The most shared workers that are started for the sake of throughput."""
         self._may_fork = settings.start_method == "fork" and supports_forks()
-        self._server: ForkServer | None = None
+        self._fork_server: ForkServer | None = None
         """While it is set, all worker processes are its forks."""
         self._has_isolated_tasks = False
         """Whether the peer has run a task that asks for isolation."""
@@ -169,7 +169,7 @@ class WorkerSupervisor:
         self._lease_until = -math.inf
         self._first_start = asyncio.Event()
         """Set when the first worker has become ready or has failed."""
-        self._is_first_required = False
+        self._is_start_failure_fatal = False
         """Whether a failed start prevents the peer from starting."""
         self._start_timeout_s = START_TIMEOUT_S[0]
         self._start_problem = ""
@@ -192,10 +192,10 @@ class WorkerSupervisor:
         Raises:
             HandlerModuleError: `wait_s` is None, which requires a worker, and the worker failed.
         """
-        self._is_first_required = wait_s is None
+        self._is_start_failure_fatal = wait_s is None
         self._start_worker(isolated=False)
         await self.wait_for_first_start(wait_s)
-        if self._is_first_required:  # A worker that becomes ready clears the flag.
+        if self._is_start_failure_fatal:  # A worker that becomes ready clears the flag.
             raise HandlerModuleError(self._start_problem)
 
     async def wait_for_first_start(self, wait_s: float | None) -> None:
@@ -221,8 +221,8 @@ class WorkerSupervisor:
                 self.kill(worker, "its stop hooks or other threads did not finish in time")
             else:
                 worker.kill("the peer is stopping")  # The worker had no time, so it is not at fault.
-        if self._server is not None:
-            self._server.process.kill("the peer is stopping")
+        if self._fork_server is not None:
+            self._fork_server.process.kill("the peer is stopping")
         await self._wait_for_exits(EXIT_WAIT_S)
 
     async def _wait_for_exits(self, timeout_s: float) -> None:
@@ -242,6 +242,7 @@ class WorkerSupervisor:
         if self._installation_problem:
             return self._installation_problem
         for worker in self.workers:
+            # A worker process with stuck handlers is killed. One in this process would collect ever more threads.
             if not worker.is_process and (stuck := len(self._list_stuck(worker))) > MAX_STUCK_THREADS:
                 return f"{stuck} handlers are still running after a timeout or cancellation"
             if worker.serving and not (worker.isolated or worker.for_suspects):
@@ -262,7 +263,7 @@ class WorkerSupervisor:
 
     def _list_stuck(self, worker: Worker) -> list[WorkerJob]:
         """Return the stopping attempts whose handlers are no longer expected to stop."""
-        return [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_at]
+        return [job for job in worker.stopping.values() if self._clock.now() >= job.stuck_deadline]
 
     @property
     def draining(self) -> int:
@@ -334,7 +335,7 @@ class WorkerSupervisor:
 
     def _replenish(self) -> None:
         """Start the workers that the peer keeps ready: a shared one, and possibly an isolated one."""
-        if self._keeps_isolated and not any(worker.isolated and not worker.retired for worker in self.workers):
+        if self._keeps_isolated_ready and not any(worker.isolated and not worker.retired for worker in self.workers):
             self._start_worker(isolated=True)
         if self._is_scaled_to_zero and not self._must_scale_up():
             return
@@ -342,15 +343,16 @@ class WorkerSupervisor:
             self._start_worker(isolated=False)
 
     @property
-    def _keeps_isolated(self) -> bool:
+    def _keeps_isolated_ready(self) -> bool:
         """Whether an isolated worker stays ready, as in Celery's pool. A fork shares most of its memory."""
-        return self._has_isolated_tasks and self._server is not None and not self._settings.stops_last_worker
+        return self._has_isolated_tasks and self._fork_server is not None and not self._settings.stops_last_worker
 
     def _must_scale_up(self) -> bool:
         """Return whether a peer that has scaled to zero needs a shared worker again."""
         if self._needs_shared_worker() or self.problem:
             return True  # With a problem, the peer claims no task, so only a successful start can clear it.
-        if not self.manifest.has_start_hooks or self._keeps_isolated:
+        # Start hooks may do background work, so they must run now and then. An isolated worker runs them too.
+        if not self.manifest.has_start_hooks or self._keeps_isolated_ready:
             return False
         return time.monotonic() - self._served_at >= START_HOOKS_INTERVAL_S
 
@@ -408,14 +410,14 @@ class WorkerSupervisor:
         """Fork a worker from the server if there is one, and otherwise start an interpreter. Raises OSError."""
         import_path = [pin_import_entry(str(entry)) for entry in sys.path]
         init = InitWorker(import_path, self._sources, self._settings, isolated, self._may_fork)
-        return ProcessWorker(init, spawn_interpreter if self._server is None else self._server.fork, self)
+        return ProcessWorker(init, spawn_interpreter if self._fork_server is None else self._fork_server.fork, self)
 
     # --- The fork server ---
 
     @property
     def _is_server_starting(self) -> bool:
         """Whether a new interpreter is importing the application, and may become the fork server."""
-        return self._may_fork and self._server is None and any(not each.ready for each in self._processes)
+        return self._may_fork and self._fork_server is None and any(not each.ready for each in self._processes)
 
     @property
     def _processes(self) -> list[Worker]:
@@ -424,25 +426,25 @@ class WorkerSupervisor:
     def _on_server_ready(self, process: ProcessWorker) -> None:
         """Make a starting worker the fork server, and fork the worker for which it was started."""
         if process.kill_reason:
-            return
+            return  # The message was on its way when the peer killed the process.
         self.workers.remove(process)
         process.ready = True
-        self._server = ForkServer(process)
+        self._fork_server = ForkServer(process)
         self._start_worker(isolated=process.isolated, for_suspects=process.for_suspects)
 
     def _stop_unused_server(self, timeout_s: float) -> None:
         """Let the fork server exit if it has no workers. Until it has, it is supervised like a stopping worker."""
-        if self._server is not None and not self._processes:
-            self.workers.append(self._server.process)
-            self._server.process.stop(self._clock.now() + timeout_s)
-            self._server = None
+        if self._fork_server is not None and not self._processes:
+            self.workers.append(self._fork_server.process)
+            self._fork_server.process.stop(self._clock.now() + timeout_s)
+            self._fork_server = None
 
     def _on_server_lost(self, server: ForkServer, description: str) -> None:
         """Give up the workers that have ended with the fork server, without blaming their attempts."""
-        self._server = None
+        self._fork_server = None
         server.on_exit()
         for worker in self._processes:
-            worker.has_lost_server = True
+            worker.has_lost_fork_server = True
             worker.kill(f"the fork server {description}")
         if not self.is_stopping:
             # If the shared worker is in this process, only isolated attempts are affected.
@@ -461,10 +463,11 @@ class WorkerSupervisor:
         self._retire_idle(shared, now)
         self._replenish()
         if self.isolation_problem or (shared and self._installation_problem):
-            # Only a successful start clears these problems, and the peer claims no task that would cause one.
+            # Only a successful start clears these problems, but the peer claims no task that would need a new worker.
+            # It therefore starts one as a probe.
             self.request_isolated(1)
         self._add_shared_if_overloaded(elapsed_s, waiting_for_core)
-        if self._settings.stops_last_worker:
+        if self._settings.stops_last_worker:  # A peer that scales to zero keeps no fork server either.
             self._stop_unused_server(STOP_TIMEOUT_S)
 
     def _check_worker(self, worker: Worker, now: float, elapsed_s: float) -> None:
@@ -480,7 +483,7 @@ class WorkerSupervisor:
     def _retire_idle(self, shared: list[Worker], now: float) -> None:
         """Retire the idle workers that the peer does not keep ready. That does not count as a restart."""
         isolated = self.serving(isolated=True)
-        spare_isolated = isolated[1:] if self._keeps_isolated else isolated
+        spare_isolated = isolated[1:] if self._keeps_isolated_ready else isolated
         for worker in (*shared[1:], *spare_isolated, *self.serving(isolated=False, for_suspects=True)):
             if worker.has_idled(now):
                 worker.retired = True
@@ -492,8 +495,8 @@ class WorkerSupervisor:
         """Return whether the peer can do without its last shared worker."""
         if not last.is_process or not last.has_idled(now) or self._needs_shared_worker():
             return False
-        if self._keeps_isolated:
-            return not last.assigned_count  # If all tasks are isolated, it would only use memory.
+        if self._keeps_isolated_ready:
+            return not last.assigned_count  # All tasks so far were isolated, so a shared worker only uses memory.
         return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
@@ -505,10 +508,11 @@ class WorkerSupervisor:
             log.warning("worker_start_slow", waited_s=round(age_s), step=worker.start.step)
         # A thread cannot be killed, and a second one would run the hooks concurrently on the same module globals.
         if worker.is_process and worker.start.waited_s > self._start_timeout_s:
+            # The application may only be slow to start, so the next worker gets twice as long.
             self._start_timeout_s = min(START_TIMEOUT_S[1], 2 * worker.start.waited_s)
             self._abort_start(worker, f"it was still {worker.start.step} after {age_s:.0f} s", is_hung=True)
-            if self._server is not None and self._server.has_pending_forks:
-                self._server.process.kill("it did not respond")  # It has not even forked the worker.
+            if self._fork_server is not None and self._fork_server.has_pending_forks:
+                self._fork_server.process.kill("it did not respond")  # It has not even forked the worker.
 
     def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
         self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
@@ -524,6 +528,7 @@ class WorkerSupervisor:
         if self._is_unresponsive(worker):
             self.kill(worker, f"it did not respond for {worker.heartbeat.silent_s:.0f} s")
         elif worker.retired and not (worker.jobs or worker.stopping or worker.has_innocent_attempts):
+            # `Containment` kills a worker with innocent attempts instead, because other workers are repeating them.
             worker.stop(self._clock.now() + STOP_TIMEOUT_S)
 
     def _check_stuck(self, worker: Worker) -> None:
@@ -535,23 +540,24 @@ class WorkerSupervisor:
                 self.kill(worker, reason)
 
     def _is_unresponsive(self, worker: Worker) -> bool:
-        """Return whether a worker is silent and no running attempt can be the cause. `Containment` judges the rest."""
+        """Return whether a worker has been silent for too long, and no running attempt can be the cause."""
         if worker.heartbeat.silent_s < self._settings.unresponsive_s:
             return False
-        if not worker.running_jobs or (worker.isolated and worker.stopping):
+        if not worker.running_jobs:
             return True
         return is_process_stopped(worker.pid)  # After SIGSTOP, its attempts would stay until their timeouts.
 
     def _check_memory(self, worker: Worker) -> None:
+        """Retire a worker process that uses more than `recycle_above_bytes`."""
         limit = self._settings.recycle_above_bytes
-        # A worker that exceeds the limit from the start must still run attempts.
+        # A worker that exceeds the limit from the start must first get an attempt, or none would ever run.
         if limit is not None and worker.is_process and worker.assigned_count and not worker.retired:
             used = process_memory_bytes(worker.pid)
             if used > limit:
                 self.retire(worker, f"it uses {used:,} bytes of memory")
 
     def on_assigned(self, worker: Worker, job: WorkerJob) -> None:
-        """Start a worker's replacement as soon as it has received its last attempt."""
+        """Note whether the peer has isolated tasks, and replace a worker that has received its last attempt."""
         self._has_isolated_tasks |= job.isolated and not job.is_isolated_suspect
         if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
             self.retire(worker, "it has reached `recycle_after_tasks`")
@@ -590,9 +596,10 @@ class WorkerSupervisor:
         self._abort_start(worker, problem)
 
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
-        if self._server is not None and worker is self._server.process:
+        """Handle a batch from a worker or the fork server. Most messages of a worker also count as a heartbeat."""
+        if self._fork_server is not None and worker is self._fork_server.process:
             for message in messages:
-                self._server.on_message(message)
+                self._fork_server.on_message(message)
             return
         for message in messages:
             if not isinstance(message, _SENT_DURING_STALLS):
@@ -602,6 +609,7 @@ class WorkerSupervisor:
         self._listener.on_workers_changed()
 
     def _on_message(self, worker: Worker, message: FromWorker) -> None:
+        """Handle a message about the worker itself, and pass those about attempts to the pool."""
         match message:
             case AttemptFinished():
                 if not self._start_problem:
@@ -609,7 +617,7 @@ class WorkerSupervisor:
                 self._listener.on_message(worker, message)
             case _ if not worker.ready:
                 self._on_startup_message(worker, message)
-            case RetireWorker(reason) if worker.is_process:
+            case RetireWorker(reason) if worker.is_process:  # A worker in this process cannot be replaced.
                 self.retire(worker, reason)
             case LoopStack(stack):
                 worker.watch.loop_stack = stack
@@ -632,20 +640,21 @@ class WorkerSupervisor:
                 self._abort_start(worker, problem)
 
     def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
+        """Let a started worker serve, clear the problems of earlier starts, and adopt its handlers."""
         if worker.kill_reason:
-            return
+            return  # The message was on its way when the peer killed the worker.
         worker.ready = True
         worker.pid = message.pid
         worker.active_at = time.monotonic()
         if self._start_problem:
             log.info("worker_started", pid=worker.pid)
         self._start_problem = ""
-        self._is_first_required = False
+        self._is_start_failure_fatal = False
         if worker.isolated:
             self._isolated_start_problem = ""
         else:
             self._served_at = worker.active_at
-            if not worker.for_suspects:
+            if not worker.for_suspects:  # Such a worker runs no ordinary attempts.
                 self._is_scaled_to_zero = False
         self._first_start.set()
         self._listener.on_worker_ready()
@@ -665,12 +674,12 @@ class WorkerSupervisor:
     def on_exit(self, worker: Worker, description: str) -> None:
         """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
         worker.has_exited = True
-        if self._server is not None and worker is self._server.process:
-            self._on_server_lost(self._server, description)
+        if self._fork_server is not None and worker is self._fork_server.process:
+            self._on_server_lost(self._fork_server, description)
             return
         self.workers.remove(worker)
         self._exited.set()
-        is_expected = worker.stop_deadline is not None or self.is_stopping or worker.has_lost_server
+        is_expected = worker.stop_deadline is not None or self.is_stopping or worker.has_lost_fork_server
         if not is_expected:
             self._record_unexpected_exit(worker, description)
         if not worker.ready:
@@ -682,9 +691,10 @@ class WorkerSupervisor:
     def _record_unexpected_exit(self, worker: Worker, description: str) -> None:
         """Count and log an exit as a failed start or as a crash."""
         was_used = worker.assigned_count > 0
+        # Workers that keep dying before their first attempt count as failed starts, so that the restarts slow down.
         if not worker.ready or (not was_used and self._backoff.delay_s):
             self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
-        elif not worker.kill_reason:
+        elif not worker.kill_reason:  # `kill` has already counted and logged the others.
             self.restarts["crashed"] += 1
             stack = read_stack(worker, worker.state.crashed_thread())
             log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}", stack=stack)
@@ -696,7 +706,7 @@ class WorkerSupervisor:
         if isolated:
             self._isolated_start_problem = problem
         self._backoff.on_start_failed()
-        if is_hung or not self._is_first_required:  # Otherwise, `start` raises the problem.
+        if is_hung or not self._is_start_failure_fatal:  # Otherwise, `start` raises the problem.
             self.restarts["start_failed"] += 1
             log.error("worker_start_failed", problem=problem, retry_in_s=self._backoff.delay_s)
         if not is_hung:  # A worker that seemed to hang may only have been slow, so `start` waits for the next one.

@@ -37,7 +37,7 @@ class SurvivingHandlers:
                 log.warning("handler_still_running", task=task, hint="the task starts again when its handler returns")
 
     def is_running(self, task: TaskId) -> bool:
-        """Return whether a handler that an earlier peer has started still runs the task."""
+        """Return whether a handler of an earlier peer still runs the task. If not, delete the task's lock file."""
         if task not in self._tasks:
             return False
         path = self._directory / f"{PREFIX}{task}"
@@ -46,6 +46,7 @@ class SurvivingHandlers:
         except BlockingIOError:
             return True
         except OSError as error:
+            # A lock that cannot be tested counts as released, because the task could otherwise never run again.
             log.warning("task_lock_failed", task=task, error=str(error))
         self._tasks.remove(task)
         with suppress(OSError):

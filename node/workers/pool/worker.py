@@ -67,13 +67,13 @@ class WorkerJob:
     """The latest progress that the handler has reported."""
     stopped_at: float = math.inf
     """The time on the pool's `RunningClock` at which the attempt was asked to stop."""
-    stuck_at: float = math.inf
-    """The time on that clock after which the handler is no longer expected to stop."""
+    stuck_deadline: float = math.inf
+    """The time on that clock after which a handler that has not stopped counts as stuck."""
     timeout_outcome: Failed | Returned | None = None
     """What was reported at the attempt's timeout, while its handler was still running."""
     stack: str = ""
     """Where the handler was when it was asked to stop."""
-    executed_at: float = -math.inf
+    seen_in_sync_call_at: float = -math.inf
     """When a thread was last seen in the attempt's synchronous handler or step."""
     delayed_s: float = 0.0
     """How long its neighbours have held up the attempt."""
@@ -142,6 +142,7 @@ class NamespaceAffinity:
         return self._namespace in ("", job.attempt.namespace) or not (job.is_async or self.is_reserved)
 
     def add(self, job: WorkerJob) -> None:
+        """Record an attempt that the worker has received. A second namespace ends the reservation for good."""
         if self._namespace in ("", job.attempt.namespace):
             self._namespace = job.attempt.namespace
             self.is_reserved |= job.is_async
@@ -224,7 +225,7 @@ class Worker(ABC):
         """Set when the worker is expected to exit, to the time on the pool's `RunningClock` by which it must have."""
         self.kill_reason = ""
         self.has_exited = False
-        self.has_lost_server = False
+        self.has_lost_fork_server = False
         """Whether the worker has ended with the fork server, so that none of its attempts is at fault."""
 
         # Attempts.
@@ -319,7 +320,7 @@ class Worker(ABC):
         self.send(RunAttempt(job.slot, job.attempt))
 
     def detach(self, job: WorkerJob) -> None:
-        """Stop tracking an attempt. Its slot stays in use until the worker reports on it."""
+        """Stop tracking an attempt, and give up its thread. Its slot stays in use until the worker reports on it."""
         del self.jobs[job.slot]
         job.worker = None
         self.thread_jobs -= job.needs_thread
@@ -334,7 +335,7 @@ class Worker(ABC):
         self.core_jobs -= 1
 
     def release_slot(self, slot: int) -> WorkerJob | None:
-        """Free a slot that the worker has reported on. Return its attempt, unless that was taken back."""
+        """Free a slot that the worker has reported on. Return its attempt, or None if the pool has detached it."""
         self._slots.release(slot)
         if (job := self.jobs.get(slot)) is not None:
             self.detach(job)
@@ -355,7 +356,8 @@ class Worker(ABC):
             self._transmit(messages)
 
     def _queue_limits(self) -> None:
-        # A stopping handler keeps its thread, so the worker needs another one in its place.
+        """Put new thread limits at the front of the unsent messages, if the worker needs them."""
+        # A stopping synchronous handler or step keeps its thread, so the worker needs another one in its place.
         occupied = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
         limit = self.thread_limit + occupied
         step_limit = self.step_limit + occupied

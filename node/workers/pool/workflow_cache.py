@@ -34,6 +34,8 @@ class CachedWorkflows:
     def find_worker(self, job: WorkerJob) -> Worker | None:
         """Return the worker that can continue the workflow of an attempt now, if any."""
         location = self.cache.get(job.attempt.task)
+        # The cluster names the attempt that this one continues, and what another has cached is stale. An isolated
+        # attempt cannot use a shared worker's cache.
         if location is None or location.fence != job.attempt.resumed_fence or job.isolated:
             return None
         return location.worker if location.worker.serving and location.worker.has_room else None
@@ -57,7 +59,7 @@ class CachedWorkflows:
             task = job.attempt.task
             location = Location(worker, job.attempt.fence, report.has_thread)
             self.cache.add(task, location, report.cached_bytes, time.monotonic())
-            if self._is_memory_low:
+            if self._is_memory_low:  # The workflow was added so that its eviction tells the worker to free it.
                 self.cache.evict(task, "memory")
 
     def on_worker_lost(self, worker: Worker) -> None:

@@ -89,8 +89,8 @@ class ActiveAttempts:
             self._async_slots.add(active.slot)
 
     def finish(self, message: AttemptFinished, *, batch: bool) -> None:
-        """Remove an attempt and send its outcome."""
-        self._peer.exit_if_forked()
+        """Remove an attempt and send its outcome. If that cannot be encoded, send a failure without retries instead."""
+        self._peer.exit_if_in_forked_child()
         message.signalled = self._is_signalled()
         active = self._by_slot.pop(message.slot)
         # A thread or asyncio task of the handler may keep the context. It no longer works for the attempt or its log.
@@ -108,9 +108,9 @@ class ActiveAttempts:
             self._peer.send(AttemptFinished(message.slot, Failed(problem, retry_override="fail")), batch=batch)
 
     def announce_interruption(self, active: ActiveAttempt) -> None:
-        """Tell the peer, once, that an attempt is about to be interrupted or is stuck."""
-        if not active.channel.is_announced and active in self:
-            active.channel.is_announced = True
+        """Tell the peer, once, that an attempt is about to be interrupted or is stuck, and drain a worker process."""
+        if not active.channel.is_interruption_announced and active in self:
+            active.channel.is_interruption_announced = True
             self._peer.send(AttemptInterrupted(active.slot), batch=True)
             self.is_draining = self._mode.has_own_process
 
@@ -141,7 +141,7 @@ class ActiveAttempts:
 
     def end_step(self, active: ActiveAttempt) -> int:
         """Record that a synchronous step has returned. Return the activity that its thread must still `leave`."""
-        self._peer.exit_if_forked()
+        self._peer.exit_if_in_forked_child()
         active.channel.thread = None
         return active.channel.activity_id
 
@@ -158,5 +158,5 @@ class ActiveAttempts:
         try:
             return self._loop.run(active.channel.adopt(awaitable))
         finally:
-            if self.enter_call(active) == ABANDONED:
+            if self.enter_call(active) == ABANDONED:  # The peer has requeued the attempt, so its code must not go on.
                 wait_forever()

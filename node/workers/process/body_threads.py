@@ -44,7 +44,7 @@ class BodyThreads:
         """Whether an idle thread is watching the latest turn, to take the next one if that lasts too long."""
         self._running: set[int] = set()
         """The threads whose turns have neither ended nor blocked."""
-        self._latest: _StartedTurn | None = None
+        self._latest_turn: _StartedTurn | None = None
         """The turn that started last, until it ends or blocks."""
         self._max_idle = MAX_IDLE_THREADS
 
@@ -55,7 +55,7 @@ class BodyThreads:
     def put(self, turn: TurnFunction) -> None:
         with self._lock:
             self._queue.append(turn)
-            if self._latest is None:  # A thread may still be standing by for a turn that has ended since.
+            if self._latest_turn is None:  # A thread may still be standing by for a turn that has ended since.
                 self._standby.notify()
         self.ensure_standby()
 
@@ -87,22 +87,23 @@ class BodyThreads:
         return False
 
     def _serve(self) -> None:
+        """Run turns on the calling thread, with another thread standing by, until this one is no longer needed."""
         turn = self._await_turn()
         while turn is not None:
             self.ensure_standby()
             try:
                 turn()
             except BaseException:
-                self.hand_over()  # The thread exits, and asking for the clock of such a thread can crash the process.
+                self.hand_over()  # The thread must leave `_running`: reading an ended thread's CPU clock can crash.
                 raise
-            del turn  # It refers to the workflow's memory.
+            del turn  # It would keep the workflow in memory while this thread waits.
             turn = self._take_next() or self._await_turn()
 
     def _take_next(self) -> TurnFunction | None:
         """Take the next turn if no other thread has taken over. Otherwise count the calling thread as idle."""
         with self._lock:
             self._end_turn()
-            if self._queue and self._latest is None:
+            if self._queue and self._latest_turn is None:
                 return self._begin_turn()
             self._idle_count += 1
             return None
@@ -126,12 +127,12 @@ class BodyThreads:
     def _stand_by(self) -> bool:
         """Wait until the latest turn has blocked or is overdue. Return False if the queue has been emptied instead."""
         self._has_standby = True
-        while self._queue and self._latest:
-            overdue_at = self._latest.started_at + PATIENCE_S * len(self._running) ** 2
+        while self._queue and self._latest_turn:
+            overdue_at = self._latest_turn.started_at + PATIENCE_S * len(self._running) ** 2
             left_s = overdue_at - time.monotonic()
             if left_s <= 0:
                 break
-            self._watch_running(self._latest, min(left_s, PATIENCE_S))
+            self._watch_running(self._latest_turn, min(left_s, PATIENCE_S))
         self._has_standby = False
         return bool(self._queue)
 
@@ -140,13 +141,13 @@ class BodyThreads:
         cpu_before_s = self._read_cpu_times()
         measured_at = time.monotonic() + PATIENCE_S
         self._standby.wait(timeout_s)
-        if self._latest != latest or time.monotonic() < measured_at:
+        if self._latest_turn != latest or time.monotonic() < measured_at:
             return
         self._running -= {
             thread for thread, cpu_s in self._read_cpu_times().items() if cpu_s == cpu_before_s.get(thread)
         }
         if latest.thread not in self._running:
-            self._latest = None
+            self._latest_turn = None
 
     def _read_cpu_times(self) -> dict[int, float]:
         """Return the CPU time of each running turn's thread. Without such clocks, return that of the process."""
@@ -157,13 +158,13 @@ class BodyThreads:
 
     def _begin_turn(self) -> TurnFunction:
         self._running.add(threading.get_ident())
-        self._latest = _StartedTurn(threading.get_ident(), time.monotonic())
+        self._latest_turn = _StartedTurn(threading.get_ident(), time.monotonic())
         return self._queue.popleft()
 
     def _end_turn(self) -> bool:
         """Stop counting the calling thread's turn as running. Return whether it was the latest turn."""
         self._running.discard(threading.get_ident())
-        if self._latest is None or self._latest.thread != threading.get_ident():
+        if self._latest_turn is None or self._latest_turn.thread != threading.get_ident():
             return False
-        self._latest = None
+        self._latest_turn = None
         return True

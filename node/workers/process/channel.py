@@ -32,7 +32,7 @@ WITHHELD_NOTICE = (
     "namespace. They are in the peer's output."
 )
 
-_namespaces: set[str] = set()
+_seen_namespaces: set[str] = set()
 """Up to two of the namespaces whose attempts this process has received. Embedded peers in one process share them."""
 
 
@@ -63,7 +63,7 @@ class AttemptChannel:
     """The time on the worker's `RunningClock` at which the attempt was asked to stop, or 0."""
     interruption: Interruption | None = None
     """Set when the handler has had its time to stop by itself."""
-    is_announced = False
+    is_interruption_announced = False
     """Whether the worker has sent `AttemptInterrupted` for the attempt."""
     _writer: LogWriter | None = None
     _has_withheld = False
@@ -82,8 +82,8 @@ class AttemptChannel:
         self._peer = peer
         self._clock = clock
         self._settings = settings
-        if len(_namespaces) < 2:
-            _namespaces.add(attempt.namespace)
+        if len(_seen_namespaces) < 2:
+            _seen_namespaces.add(attempt.namespace)
 
     # --- Requests ---
 
@@ -93,7 +93,7 @@ class AttemptChannel:
 
     def call(self, request: RpcRequest) -> RpcResponse:
         """Send a handler's request to the peer and wait for the response."""
-        if isinstance(request, GetValue | SaveCheckpoint):
+        if isinstance(request, GetValue | SaveCheckpoint):  # These are safe to repeat.
             return self._call_across_pause(request)
         if self.workflow is not None and isinstance(request, GetDefaults):
             return self._read_cached_defaults(request)
@@ -129,7 +129,8 @@ class AttemptChannel:
         return response
 
     def _call(self, request: RpcRequest) -> RpcResponse:
-        if self._peer.is_forked:
+        """Send a request and wait for the response. An interruption that is due takes effect after the call."""
+        if self._peer.is_in_forked_child:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
         response = Future[RpcResponse]()
         number = self.send(request, response.set_result)
@@ -141,11 +142,15 @@ class AttemptChannel:
     # --- The handler's code ---
 
     def interrupt_on_return(self) -> None:
-        """If the calling handler or step is due to be interrupted, do that when it returns from Quorate's code."""
+        """If the calling handler or step is due to be interrupted, do that when it returns from Quorate's code.
+
+        A step's own interruption takes precedence over that of its whole attempt. A process that the handler has forked
+        inherits these objects, but is not interrupted, because it cannot announce that to the peer.
+        """
         interruption = self.interruption
         if self.step_interruptions and (caller := find_submitting_context()) is not None:
             interruption = self.step_interruptions.get(caller, interruption)
-        if interruption is not None and not self._peer.is_forked:
+        if interruption is not None and not self._peer.is_in_forked_child:
             interruption.raise_on_return()
 
     async def adopt(self, awaitable: Awaitable[Any]) -> Any:
@@ -159,8 +164,11 @@ class AttemptChannel:
     # --- Log and progress ---
 
     def is_attributable(self) -> bool:
-        """Return whether the calling thread or asyncio task certainly works for the attempt's namespace."""
-        if len(_namespaces) < 2 or threading.get_ident() == self.thread:
+        """Return whether the calling thread or asyncio task certainly works for the attempt's namespace.
+
+        If the process has seen several namespaces, only the attempt's own threads and asyncio tasks do.
+        """
+        if len(_seen_namespaces) < 2 or threading.get_ident() == self.thread:
             return True
         workflow = self.workflow  # Another thread may end the attempt, which clears the attribute.
         if workflow is not None and threading.get_ident() == workflow.execution.thread:
@@ -173,7 +181,7 @@ class AttemptChannel:
 
     def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
         """Add a line to the attempt's log, unless it could belong to another namespace."""
-        self.interrupt_on_return()
+        self.interrupt_on_return()  # A handler that logs in a loop is rarely seen in its own code.
         if self.is_attributable():
             self._write_line(at_ms, level, source, text)
         elif not self._has_withheld:
@@ -181,7 +189,8 @@ class AttemptChannel:
             self._write_line(at_ms, "warning", "quorate.worker", WITHHELD_NOTICE)
 
     def _write_line(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
-        if self._peer.is_forked:
+        """Append a line to the attempt's log, which is created for the first one. Without a log directory, drop it."""
+        if self._peer.is_in_forked_child:
             return  # A child would repeat the parent's line numbers, and could inherit the writer's lock.
         if self._writer is None and self._settings.task_log_directory:
             # Two threads of a handler may log their first line at once, and must then use the same writer.

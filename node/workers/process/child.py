@@ -100,6 +100,7 @@ class PeerConnection:
         threading.Thread(target=self._write_batches, name="quorate-writer", daemon=True).start()
 
     def send(self, message: FromWorker, *, batch: bool) -> None:
+        """Send a message now, which may block. With `batch`, leave that to the writer thread."""
         self._frames.append(encode_frame(message))
         if not batch:
             self._flush()
@@ -131,6 +132,7 @@ class PeerConnection:
             self._flush()
 
     def _flush(self) -> None:
+        """Write the waiting frames, or exit if the peer has closed the connection."""
         with self._write_lock:
             frames = self._frames[:]
             del self._frames[: len(frames)]  # `send` takes no lock, and may have appended a frame since the copy.
@@ -195,11 +197,11 @@ def main(socket_fd: int, memory_fd: int) -> None:
     if guard is not None and (obstacle := guard.prepare()):
         connection.send(ForkUnsafe(obstacle), batch=False)
     elif guard is not None:
-        os.close(memory_fd)
+        os.close(memory_fd)  # The server needs no shared memory, and each worker receives its own.
         socket_fd, memory_fd = serve_forks(connection.socket)
         # The rest of this function runs in each forked worker.
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # A fork does not inherit this setting.
-        stop_signals.received = False
+        stop_signals.received = False  # A signal that the server has received does not concern this worker.
         stop_signals.install()
         guard.reset_after_fork()
         connection = PeerConnection(socket_fd)
@@ -245,7 +247,7 @@ def _run_worker(
     try:
         mode = WorkerMode(has_own_process=True, isolated=init.isolated, may_interrupt=True)
         runner = AttemptRunner(registry, init.settings, state, connection.send, mode, lambda: stop_signals.received)
-        # An application may configure logging when it is imported or in a start hook.
+        # Logging is configured before and after the start hooks, because the application may change it in one.
         configure_worker_logging(init.settings.logging)
         runner.start()
         runner.startup_threads = frozenset(threading.enumerate())

@@ -40,19 +40,20 @@ class AttemptExecutor(ThreadPoolExecutor):
         """The context of the attempt that has made each unfinished call. That of a step counts for its workflow."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Queue a call. If an attempt makes it, the call is attributed to that attempt and can be interrupted."""
         if (context := current_or_none()) is None:
             return super().submit(fn, *args, **kwargs)
         future = super().submit(
             self._run_attributed, find_owner(context), partial(call_interruptibly, context, fn, args, kwargs)
         )
-        self._calls[future] = context.origin or context
+        self._calls[future] = context.origin or context  # The `origin` of a step is its workflow's context.
         future.add_done_callback(self._calls.pop)
         return future
 
     def _run_attributed(self, owner: Attributable | None, call: Callable[[], T]) -> T:
         activity_id = self._state.enter(NO_SLOT if owner is None else owner.slot, ActivityKind.CALL)
         if activity_id == ABANDONED:
-            raise CancelledError
+            raise CancelledError  # The peer has requeued the attempt, so its code must not run here.
         try:
             return call()
         finally:

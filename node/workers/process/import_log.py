@@ -35,6 +35,7 @@ class ImportLog:
         entries = self._read()
 
         def is_imported(file: str) -> bool:
+            # The log may name the target of a symbolic link, the link itself, or all modules of the directory.
             entry = _to_entry(os.path.realpath(file))
             return not entries.isdisjoint([entry, _to_entry(file), os.path.join(os.path.dirname(entry), "*")])
 

@@ -59,7 +59,7 @@ class Monitor:
         self._has_asked_to_retire = False
         self._lease_lost_at = math.inf
         """The time on `clock` at which the lease was first seen to have expired, or infinity while it is valid."""
-        self._is_quiet = False
+        self._has_no_arrivals = False
         """Whether no attempt has arrived since the previous round."""
         self._is_idle = False
         """Whether the monitor waits for `IDLE_HEARTBEAT_S`, so that a new attempt must wake it."""
@@ -72,7 +72,7 @@ class Monitor:
         self.wake.set()
 
     def on_attempt_added(self) -> None:
-        self._is_quiet = False
+        self._has_no_arrivals = False
         if self._is_idle:
             self.wake.set()
 
@@ -86,9 +86,10 @@ class Monitor:
             self.stopper.interrupt_overdue()
             self._check_steps()
             self._retry_refused_threads()
-            self.workflows.check(is_idle=self._is_idle and self._is_quiet)  # An attempt may have just arrived.
+            self.workflows.check(is_idle=self._is_idle and self._has_no_arrivals)  # An attempt may have just arrived.
             self._check_loop()
-            is_transferring = self.loop.thread in self.peer.waiting_threads
+            # Only async attempts depend on the loop. One that waits for a large value must not look like a stall.
+            is_transferring = self.loop.thread in self.peer.threads_awaiting_peer
             self.heartbeat.beat(through_loop=self.attempts.async_count > 0 and not is_transferring)
             self._sleep(lease_remaining_s)
 
@@ -118,6 +119,7 @@ class Monitor:
                     self.stopper.stop(active, "lost")
 
     def _check_steps(self) -> None:
+        """Time out and interrupt the steps that are due, and give up stuck ones if the peer can kill the worker."""
         self.steps.check()
         if self.heartbeat.is_loop_blocked:
             # The timers of workflows are callbacks on that loop, and would not fire.
@@ -140,9 +142,10 @@ class Monitor:
         for activity in self.state.activities():
             if activity.kind != ActivityKind.LOOP:
                 continue
-            if activity.thread in self.peer.waiting_threads:
+            if activity.thread in self.peer.threads_awaiting_peer:
                 self.state.renew(activity)  # The task waits for a large value, so the peer must not blame it.
             elif now - activity.since > LOOP_STACK_S and self.state.has_lease() and not self.mode.isolated:
+                # Without a lease, the peer may not be reading. In an isolated worker, the task delays no other attempt.
                 self.peer.send(LoopStack(format_thread_stack(activity.thread)), batch=True)
 
     def _sleep(self, lease_remaining_s: float) -> None:
@@ -153,11 +156,12 @@ class Monitor:
             self.wake.wait(lease_remaining_s if 0 < lease_remaining_s < interval_s else interval_s)
 
     def _choose_interval_s(self) -> float:
+        """Return the time until the next round. The monitor is idle after a whole round without any attempt."""
         # `_is_idle` is set before the attempts are read, so a new attempt either wakes the monitor or is seen here.
-        self._is_idle = self._is_quiet
-        self._is_quiet = True
-        if self.attempts or self.stopper.has_pending:
+        self._is_idle = self._has_no_arrivals
+        self._has_no_arrivals = True
+        if self.attempts or self.stopper.has_attempts_to_interrupt:
             self._is_idle = False
         if self._is_idle:
             return IDLE_HEARTBEAT_S
-        return STOP_POLL_S if self.stopper.has_pending or self.steps.is_urgent else HEARTBEAT_S
+        return STOP_POLL_S if self.stopper.has_attempts_to_interrupt or self.steps.is_urgent else HEARTBEAT_S

@@ -37,7 +37,7 @@ class PeerLink:
 
     def __init__(self, send: Send, loop: HandlerLoop, body_threads: BodyThreads) -> None:
         self.send = send
-        self.waiting_threads: set[int] = set()
+        self.threads_awaiting_peer: set[int] = set()
         """The threads that wait for a response. They are not stalled, because a new worker would get it no sooner.
 
         The event loop is among them only while it waits for a large value.
@@ -53,18 +53,18 @@ class PeerLink:
         self._pid = os.getpid()
 
     @property
-    def is_forked(self) -> bool:
+    def is_in_forked_child(self) -> bool:
         """Whether the caller runs in a process that a handler has forked from the worker."""
         return os.getpid() != self._pid
 
-    def exit_if_forked(self) -> None:
-        if self.is_forked:
+    def exit_if_in_forked_child(self) -> None:
+        if self.is_in_forked_child:
             os._exit(0)  # The handler called `os.fork()` and returned in the child as well.
 
     def send_request(self, attempt: Attempt, request: RpcRequest, reply: Reply, *, batch: bool) -> int:
         """Send a request of an attempt, and return its number. `reply` must not block."""
         number = next(_request_numbers)
-        self.exit_if_forked()
+        self.exit_if_in_forked_child()
         self._replies[number] = reply
         self.send(HandlerRequest(number, attempt.task, attempt.fence, request), batch=batch)
         return number
@@ -74,14 +74,15 @@ class PeerLink:
         self._body_threads.hand_over()  # If the caller is a workflow's function, the others need not wait for it.
         thread = threading.get_ident()
         try:
+            # A thread in this set is not blamed for a stall. The event loop is excused only for a large value.
             if thread != self._loop.thread or _is_transfer(request):
-                self.waiting_threads.add(thread)
+                self.threads_awaiting_peer.add(thread)
             return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)
         except TimeoutError:
             self._replies.pop(number, None)
             return Unknown("the peer did not respond in time to the handler's request, which may still be applied")
         finally:
-            self.waiting_threads.discard(thread)
+            self.threads_awaiting_peer.discard(thread)
 
     def on_response(self, number: int, response: RpcResponse) -> None:
         """Pass a response to its callback, unless the request has timed out."""

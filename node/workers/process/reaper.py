@@ -38,6 +38,7 @@ def prctl(option: int, value: int) -> bool:
 
 
 def main(peer: int, command: list[str]) -> int:
+    """Start the worker with `command`, supervise it, and return the reaper's exit code."""
     # Blocked signals stay pending, so a signal sent to every process of the service does not end this one.
     signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals())
     adopts = adopt_descendants()
@@ -45,7 +46,7 @@ def main(peer: int, command: list[str]) -> int:
         command[0],
         command,
         os.environ,
-        setpgroup=os.getpgrp() if adopts else 0,
+        setpgroup=os.getpgrp() if adopts else 0,  # Without adoption, the worker's own group is killed instead.
         setsigmask=STOP_SIGNALS,
         setsigdef=signal.valid_signals(),
     )
@@ -60,18 +61,18 @@ def adopt_descendants() -> bool:
 def supervise(worker: int, parent: int, *, adopts: bool = True) -> int:
     """Wait for a worker, kill its descendants and return the reaper's exit code. All signals must be blocked."""
     signal.signal(signal.SIGCHLD, lambda *_: None)  # Without a handler, macOS discards the signal.
-    if not prctl(PR_SET_PDEATHSIG, KILL_SIGNAL):
+    if not prctl(PR_SET_PDEATHSIG, KILL_SIGNAL):  # The system cannot signal the parent's exit, so poll for it.
         signal.setitimer(signal.ITIMER_REAL, POLL_INTERVAL_S, POLL_INTERVAL_S)
     code = _wait_for(worker, parent)
     if adopts:
         _kill_descendants()
     else:
         _kill(-worker)  # A negative ID names the process group.
-    return SIGNAL_EXIT_BASE - code if code < 0 else code
+    return SIGNAL_EXIT_BASE - code if code < 0 else code  # A negative code is the signal that killed the worker.
 
 
 def _wait_for(worker: int, parent: int) -> int:
-    """Collect exited children until the worker is among them, and return its exit code."""
+    """Return the worker's exit code when it has ended. Kill it on `KILL_SIGNAL`, or if the parent has exited."""
     while True:
         pid, status = os.waitpid(-1, os.WNOHANG)
         if pid == worker:

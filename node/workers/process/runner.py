@@ -165,7 +165,7 @@ class AttemptRunner:
         self._monitor.start()
 
     def serve(self) -> None:
-        """Run the outbox hooks until the peer sends `StopWorker`, then run the stop hooks."""
+        """Run the outbox hooks, or an isolated worker's handlers, until `StopWorker`. Then run the stop hooks."""
         if self._mode.isolated:
             self._threads.serve()  # Only on the main thread can a signal end a handler's blocking call.
         while (delivery := self._deliveries.get()) is not None:
@@ -210,11 +210,13 @@ class AttemptRunner:
 
         A client uses it to reject a wait for another task, with which handlers could occupy every worker.
         """
+        # A context loses its recorder when its attempt ends.
         if (context := find_submitting_context()) is not None and context.recorder is not None:
             return context.task
         if self.startup_threads is None or threading.current_thread() in self.startup_threads:
-            return ""
-        # A greenlet, or a thread that outlived its attempt, may work for any running task. Each identifies the cluster.
+            return ""  # The thread may be the application's own, which no handler has started.
+        # A greenlet, or a thread that outlived its attempt, may work for any running task. The client needs the ID only
+        # to identify the cluster, so any will do.
         return next((active.context.task for active in self._attempts.snapshot()), "")
 
     def list_tasks_in_threads(self) -> set[TaskId]:
@@ -268,11 +270,15 @@ class AttemptRunner:
         variables = contextvars.Context()
         variables.run(set_current, context)
         job = partial(variables.run, log_failure, context, failure.error)
-        if start_worker_thread(job, "quorate-failure") is None:  # The application's log handlers may block.
+        # The application's log handlers may block, so the job gets a thread. If the host refuses one, it uses the pool.
+        if start_worker_thread(job, "quorate-failure") is None:
             self._threads.put(job, priority=0, is_extra=True)
 
     def _accept(self, slot: int, attempt: Attempt) -> None:
-        """Queue a new attempt for a thread, the event loop or a workflow's host."""
+        """Queue a new attempt for a thread, the event loop or a workflow's host.
+
+        A workflow is *parked* if an earlier attempt has left its function in memory, which this attempt then continues.
+        """
         handler = self._registry.get(attempt.handler, attempt.version)
         parked = self._workflows.take(attempt, handler) if self._workflows.parked else None
         if handler is None:
@@ -314,7 +320,7 @@ class AttemptRunner:
         """Start an attempt and return True, or hand it back if it was revoked or stopped while it was queued."""
         reason = active.context.peek_stop_reason()
         if not reason and (self._attempts.is_draining or not self._state.begin(active.slot)):
-            reason = "no_free_thread"
+            reason = "no_free_thread"  # This worker starts no more attempts, or the peer has moved this one.
         if reason:
             self._attempts.finish(AttemptFinished(active.slot, Returned(reason, has_started=False)), batch=True)
             return False
@@ -340,7 +346,7 @@ class AttemptRunner:
             parked.resume(active)
 
     def _run(self, active: ActiveAttempt) -> None:
-        """Run a synchronous handler on the calling thread."""
+        """Run a synchronous handler on this thread and send its outcome, unless the peer has requeued the attempt."""
         if not self._begin(active) or self._attempts.enter_call(active) == ABANDONED:
             return
         cpu_before_s = time.thread_time()
@@ -352,21 +358,22 @@ class AttemptRunner:
         self._attempts.leave(active.channel.activity_id)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
-        """Run an async handler in the current asyncio task."""
+        """Run an async handler in the current asyncio task, and send its outcome."""
         slot, handler, context, channel = active
         if not self._begin(active):
             return
         channel.task = asyncio.current_task()
         if _may_have_large_values(context.assignment):
             await _prefetch(context, channel)
-            if reason := context.peek_stop_reason():
+            if reason := context.peek_stop_reason():  # The attempt was stopped while it waited for its values.
                 self._attempts.finish(AttemptFinished(slot, Returned(reason)), batch=True)
                 return
         outcome = await invoke_async_handler(handler, context)
         # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
         while context.cancelled.reason and self._loop.executor.has_calls(context):
-            # So far, only the asyncio task has been cancelled. Let the monitor interrupt the thread too, once.
-            context.notifier.is_interrupted &= channel.is_announced
+            # The cancellation has set `is_interrupted`, which keeps the monitor from interrupting the thread. The flag
+            # is therefore cleared until the monitor has announced that interruption.
+            context.notifier.is_interrupted &= channel.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)
         self._attempts.finish(AttemptFinished(slot, outcome), batch=self._attempts.async_count > 1)

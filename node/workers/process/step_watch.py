@@ -44,9 +44,9 @@ class _Watched:
     """When the step times out. It is infinite afterwards, and for a step without a timeout."""
     stopped_at: float = math.inf
     """When the step was first seen to have been asked to stop."""
-    stuck_at: float = math.inf
+    stuck_deadline: float = math.inf
     """The time after which the step is no longer expected to stop."""
-    is_announced: bool = False
+    is_interruption_announced: bool = False
     """Whether `Interrupted` is about to be raised in it, or has been."""
     outcome: AttemptOutcome | None = None
     """Set if the step's function has ended, but one of its threads has not."""
@@ -85,7 +85,7 @@ class StepWatch:
         self._steps: dict[StepRun, _Watched] = {}
         self._checked_at = 0.0
         self._is_loop_blocked = False
-        self._is_probing = False
+        self._is_probe_pending = False
         """Whether the event loop has yet to run the callback from an earlier check."""
 
     def begin(self, active: ActiveAttempt, step: StepRun) -> None:
@@ -122,6 +122,7 @@ class StepWatch:
                 self._check_running(watched, now)
 
     def _check_running(self, watched: _Watched, now: float) -> None:
+        """Time out a step that is due, stop one that was asked to, and update `is_urgent` and `has_stuck_step`."""
         step = watched.step
         if now >= watched.due_at and step in self._steps:  # Its own thread may have ended it during this check.
             watched.due_at = math.inf
@@ -140,18 +141,18 @@ class StepWatch:
         elapsed_s = now - self._checked_at
         self._checked_at = now
         waiting = [watched for watched in steps if watched.needs_loop]
-        self._is_loop_blocked = self._is_probing
+        self._is_loop_blocked = self._is_probe_pending
         if waiting and self._is_loop_blocked:
             culprit = find_loop_owner(self._loop.thread)
             for watched in waiting:
-                if watched.step.context is not culprit:
+                if watched.step.context is not culprit:  # The step that blocks the loop must still time out.
                     watched.due_at += elapsed_s
         elif waiting:
-            self._is_probing = True
+            self._is_probe_pending = True
             self._loop.call_soon(self._end_probe)
 
     def _end_probe(self) -> None:
-        self._is_probing = False
+        self._is_probe_pending = False
 
     def _format_stack(self, watched: _Watched) -> str:
         """Return the stack of a step in its own thread, or else in another thread or in a child task."""
@@ -170,8 +171,10 @@ class StepWatch:
         watched.stopped_at = min(watched.stopped_at, now)
         if now - watched.stopped_at < grace_s(context):
             return
-        if watched.outcome is not None and not watched.is_announced:
-            context.notifier.is_interrupted = False  # The cancellation of its asyncio task has not reached its threads.
+        if watched.outcome is not None and not watched.is_interruption_announced:
+            # The step's function has ended, but one of its threads has not. Cancelling the step's asyncio task has set
+            # this flag without reaching that thread, which must still be interrupted.
+            context.notifier.is_interrupted = False
         if self._mode.may_interrupt and not context.notifier.is_interrupted:
             self._interrupt(watched)
         self._check_stuck(watched, now)
@@ -182,14 +185,15 @@ class StepWatch:
         has_timed_out = step.timeout is not None
         # A step that was only cancelled is not stuck yet, because its cleanup may use the rest of its timeout.
         if has_timed_out or watched.outcome is not None:
-            watched.stuck_at = min(watched.stuck_at, now + CLEANUP_S)
-        if now >= watched.stuck_at and not step.is_stuck:
+            watched.stuck_deadline = min(watched.stuck_deadline, now + CLEANUP_S)
+        if now >= watched.stuck_deadline and not step.is_stuck:
             step.is_stuck = True
             stack = self._format_stack(watched)
             log.error("Step %s of task %s does not stop\n%s", step.context.handler, step.context.task, stack)
             self._attempts.announce_interruption(watched.active)
 
     def _interrupt(self, watched: _Watched) -> None:
+        """Try to raise `Interrupted` in a step's threads, and in an asyncio task of it that blocks the event loop."""
         step = watched.step
         channel = watched.active.channel
         if (interruption := channel.step_interruptions.get(step.context)) is None:
@@ -201,5 +205,5 @@ class StepWatch:
             interruption.try_child_task(self._loop.thread)
 
     def _announce(self, watched: _Watched) -> None:
-        watched.is_announced = True
+        watched.is_interruption_announced = True
         self._attempts.announce_interruption(watched.active)

@@ -44,28 +44,28 @@ class AttemptStopper:
     """`WorkflowHosts.blocked_threads`."""
     wake_monitor: threading.Event
     """Makes the monitor call `interrupt_overdue`."""
-    _pending: dict[int, ActiveAttempt] = field(default_factory=dict, init=False)
+    _to_interrupt: dict[int, ActiveAttempt] = field(default_factory=dict, init=False)
     """The attempts that are still to be interrupted, by slot."""
 
     @property
-    def has_pending(self) -> bool:
+    def has_attempts_to_interrupt(self) -> bool:
         """Whether an attempt was asked to stop, and is still to be interrupted."""
-        return bool(self._pending)
+        return bool(self._to_interrupt)
 
     def stop(self, active: ActiveAttempt, reason: str) -> None:
         """Report where a handler is, signal it, and let the monitor interrupt it later."""
         if active.channel.stopped_at:
-            return
+            return  # It has been asked before, and keeps the first reason.
         active.channel.stopped_at = self.clock.now()
         frames = self._find_executing_frames(active)
-        # An attempt that waits for a blocked loop is not at fault, so the peer waits for it or for the worker's end.
+        # An attempt that only waits for a blocked event loop is not at fault, so no stack is sent for it.
         is_waiting_for_loop = active.handler.is_async and not frames and self.heartbeat.is_loop_blocked
         frames = add_awaiting_frames(_find_handler_task(active.channel), frames)
         if self.state.started_at(active.slot) and not is_waiting_for_loop:
             self.peer.send(AttemptStack(active.slot, reason, format_stack(frames)), batch=True)
         active.context.cancelled.set(reason)
         if self.mode.may_interrupt:
-            self._pending[active.slot] = active
+            self._to_interrupt[active.slot] = active
             self.wake_monitor.set()
 
     def give_up_stuck_steps(self) -> None:
@@ -100,15 +100,17 @@ class AttemptStopper:
     def interrupt_overdue(self) -> None:
         """Try to interrupt each handler that has had its time to stop by itself. A try may miss, so this is polled."""
         now = self.clock.now()
-        for slot, active in list(self._pending.items()):
+        for slot, active in list(self._to_interrupt.items()):
             notifier = active.context.notifier
-            if active not in self.attempts or (active.channel.is_announced and notifier.is_interrupted):
-                if self._pending.get(slot) is active:  # Another thread may have stopped the slot's next attempt.
-                    del self._pending[slot]
+            # `is_interrupted` alone may mean that only the asyncio task was cancelled, and a thread is still running.
+            if active not in self.attempts or (active.channel.is_interruption_announced and notifier.is_interrupted):
+                if self._to_interrupt.get(slot) is active:  # Another thread may have stopped the slot's next attempt.
+                    del self._to_interrupt[slot]
             elif now - active.channel.stopped_at >= grace_s(active.context) and not notifier.is_interrupted:
                 self._interrupt(active)
 
     def _interrupt(self, active: ActiveAttempt) -> None:
+        """Try to raise `Interrupted` in a handler's threads, and in a child task that blocks the event loop."""
         channel = active.channel
         if channel.interruption is None:
             announce = partial(self.attempts.announce_interruption, active)
@@ -121,13 +123,13 @@ class AttemptStopper:
         """Raise `Interrupted` on the main thread of an isolated worker, if it is due."""
         for active in self.attempts.snapshot():
             for interruption in (active.channel.interruption, *active.channel.step_interruptions.copy().values()):
-                if interruption is not None and not self.peer.is_forked:
+                if interruption is not None and not self.peer.is_in_forked_child:
                     interruption.raise_in(frame)
 
 
 def _find_handler_task(channel: AttemptChannel) -> "asyncio.Task[Any] | None":
     """Return the asyncio task whose `await` keeps an attempt from ending, if there is one."""
     workflow = channel.workflow
-    if workflow is not None and channel.thread is None:
+    if workflow is not None and channel.thread is None:  # The workflow is running no synchronous step.
         return workflow.find_busy_task()
     return channel.task

@@ -33,14 +33,14 @@ class ThreadPool(Generic[T]):
         self._extra_queue: LocalQueue[T] = LocalQueue()
         self._idle: list[threading.Lock] = []
         """One held lock for each idle thread. The last thread is woken first, because its connections are warm."""
-        self._waking = False
+        self._is_wakeup_pending = False
         """Whether a thread has been woken or started, and has yet to look at the queues."""
         self._threads = 0
         self._running = {self._queue: 0, self._extra_queue: 0}
         """The number of running jobs from each queue."""
         self._limit = 1
         self._extra_limit = 1
-        self._latest = self._extra_queue
+        self._last_served = self._extra_queue
         """The queue of the job that started last."""
         self._closed = False
 
@@ -64,7 +64,7 @@ class ThreadPool(Generic[T]):
         with self._lock:
             self._wake_one()
             needs_thread = self._start_threads and self._select_queue() is not None
-            return self._waking or not needs_thread
+            return self._is_wakeup_pending or not needs_thread
 
     def close(self) -> None:
         """Discard the waiting jobs, and let each thread exit after its current job."""
@@ -81,7 +81,7 @@ class ThreadPool(Generic[T]):
         wake.acquire()
         with self._lock:
             self._threads += 1
-            self._waking = False
+            self._is_wakeup_pending = False
             while not self._closed:
                 if (queue := self._select_queue()) is not None:
                     self._run_next(queue)
@@ -99,13 +99,14 @@ class ThreadPool(Generic[T]):
         may_start_extra = bool(self._extra_queue) and extra < self._extra_limit
         if not may_start_extra:
             return self._queue if may_start_ordinary else None
-        is_ordinary_next = ordinary < extra or (ordinary == extra and self._latest is self._extra_queue)
+        # If both kinds have as many running jobs, they alternate.
+        is_ordinary_next = ordinary < extra or (ordinary == extra and self._last_served is self._extra_queue)
         return self._queue if may_start_ordinary and is_ordinary_next else self._extra_queue
 
     def _run_next(self, queue: LocalQueue[T]) -> None:
         """Run the first job of a queue. The caller holds the lock, which is released while the job runs."""
         job = queue.pop()
-        self._latest = queue
+        self._last_served = queue
         self._running[queue] += 1
         self._wake_one()
         self._lock.release()
@@ -125,17 +126,18 @@ class ThreadPool(Generic[T]):
         finally:
             self._lock.acquire()
         if woken or wake.acquire(blocking=False):  # It may have been woken between the timeout and the lock.
-            self._waking = False
+            self._is_wakeup_pending = False
             return True
         self._idle.remove(wake)
-        return self._threads <= self._min_threads
+        return self._threads <= self._min_threads  # The thread has idled, and stays only to keep the minimum.
 
     def _wake_one(self) -> None:
-        if self._waking or self._closed or self._select_queue() is None:
+        """Wake or start a thread if a job may start, unless another thread is already on its way."""
+        if self._is_wakeup_pending or self._closed or self._select_queue() is None:
             return
         if self._idle:
-            self._waking = True
+            self._is_wakeup_pending = True
             self._idle.pop().release()
         elif self._start_threads:
             # At the host's limit on threads, the job waits for `ensure_thread`, or the peer takes it back.
-            self._waking = start_worker_thread(self.serve, f"quorate-worker-{self._threads + 1}") is not None
+            self._is_wakeup_pending = start_worker_thread(self.serve, f"quorate-worker-{self._threads + 1}") is not None

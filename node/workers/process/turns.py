@@ -38,7 +38,7 @@ class Turn:
 
     def __init__(self) -> None:
         self.state = TurnState.IDLE
-        self._is_woken = False
+        self._has_unseen_event = False
         """Whether an event has arrived that the holder may not have seen."""
         self._lock = threading.Lock()
 
@@ -50,19 +50,19 @@ class Turn:
     def begin(self) -> None:
         """Record that the holder is about to handle all events that have arrived."""
         with self._lock:
-            self._is_woken = False
+            self._has_unseen_event = False
 
     def end(self) -> Wakeup:
         """Give up the turn, because the function waits without a thread."""
         with self._lock:
             self.state = TurnState.IDLE
-            return self._wake() if self._is_woken else Wakeup.NOTHING
+            return self._wake() if self._has_unseen_event else Wakeup.NOTHING
 
     def block(self) -> bool:
         """Give up the turn to wait on the calling thread. Return False, and keep the turn, if an event has arrived."""
         with self._lock:
-            if self._is_woken:
-                self._is_woken = False
+            if self._has_unseen_event:
+                self._has_unseen_event = False
                 return False
             self.state = TurnState.BLOCKED
             return True
@@ -82,7 +82,7 @@ class Turn:
         """Return a borrowed turn. The function continues if `must_wake` is true or an event has arrived."""
         with self._lock:
             self.state = TurnState.IDLE if self.state is TurnState.BORROWED_WHILE_IDLE else TurnState.BLOCKED
-            return self._wake() if must_wake or self._is_woken else Wakeup.NOTHING
+            return self._wake() if must_wake or self._has_unseen_event else Wakeup.NOTHING
 
     def _wake(self) -> Wakeup:
         """Give the turn to a waiting function. If a thread has the turn, leave the event for that thread."""
@@ -91,8 +91,8 @@ class Turn:
         elif self.state is TurnState.BLOCKED:
             wakeup = Wakeup.UNBLOCK
         else:
-            self._is_woken = True
+            self._has_unseen_event = True
             return Wakeup.NOTHING
         self.state = TurnState.RUNNING
-        self._is_woken = False
+        self._has_unseen_event = False
         return wakeup

@@ -106,6 +106,7 @@ class WorkflowHosts:
     def take(self, attempt: Attempt, handler: Handler | None) -> "WorkflowHost | None":
         """Return the parked workflow that an attempt continues. Evict one that the attempt must not continue."""
         host = self.parked.pop(attempt.task, None)
+        # The cluster names the attempt that this one continues. Another attempt's function, or other code, is stale.
         if host is None or (host.fence == attempt.resumed_fence and host.handler is handler):
             return host
         host.evict()
@@ -146,7 +147,7 @@ class WorkflowHosts:
         self.threads.limit_idle(0)
 
     def check(self, *, is_idle: bool = False) -> None:
-        """Do the periodic work, without blocking."""
+        """Interrupt overdue evictions, end a shortage of threads and schedule garbage collections, without blocking."""
         now = time.monotonic()
         self._stop_overdue(UNWIND_S)
         if self._thread_refused_at is not None and now - self._thread_refused_at > THREAD_SHORTAGE_S:
@@ -157,11 +158,11 @@ class WorkflowHosts:
             self.threads.put(self._collect_garbage)  # The application's finalizers may block.
 
     def _stop_overdue(self, limit_s: float) -> None:
-        """Interrupt the evicted functions that have been unwinding for longer than `limit_s`."""
+        """Interrupt the evicted functions that have been unwinding for over `limit_s`, and mark them as stuck."""
         now = self._clock.now()
         for host in self.unwinding.copy():
             if host.execution.thread is None:
-                continue  # In a busy worker, it can wait for its turn for longer than the limit.
+                continue  # It is still queued for a thread, and that wait does not count against the limit.
             host.unwinding_since = min(host.unwinding_since, now)
             if now - host.unwinding_since > limit_s and host.stop_unwinding(may_interrupt=self._may_interrupt):
                 self.has_stuck_function = True
@@ -239,7 +240,7 @@ class WorkflowHost:
         context = self.execution.context
         greenlet = self._active.channel.greenlet
         blocked = self._hosts.blocked_threads
-        if self._interruption is None:
+        if self._interruption is None:  # The function is logged only once.
             threads = {} if self.execution.thread is None else find_threads(context, greenlet, blocked)
             if not threads:
                 return False
@@ -278,7 +279,7 @@ class WorkflowHost:
         self._turn.begin()
         self._activity_id = self._attempts.enter_body(self._active)
         if self._activity_id == ABANDONED:
-            return
+            return  # The peer has requeued the attempt, so its code must not run here.
         wait = self.execution.run()
         self._attempts.leave(self._activity_id)
         if wait is None:
@@ -296,7 +297,7 @@ class WorkflowHost:
     def block(self, timeout_s: float | None) -> None:
         """Wait on the function's own thread for an event or for `timeout_s`, as a synchronous call must."""
         if not self._turn.block():
-            return
+            return  # An event has already arrived.
         thread = threading.get_ident()
         self._attempts.leave(self._activity_id)
         self._hosts.threads.hand_over()
@@ -307,7 +308,7 @@ class WorkflowHost:
             self._unblocked.acquire()
         self._activity_id = self._attempts.enter_body(self._active)
         if self._activity_id == ABANDONED:
-            wait_forever()
+            wait_forever()  # The peer has requeued the attempt, so the function must not continue here.
         self._hosts.blocked_threads.discard(thread)
 
     def _wake_after(self, delay_s: float) -> None:
@@ -378,11 +379,11 @@ class WorkflowHost:
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
         """Report an outcome and, if possible, write it from this thread, which saves waking the function."""
         if not self._steps.end(step, outcome):
-            return
-        has_turn = self._turn.borrow()
+            return  # A thread of the step is still running, and `StepWatch` reports the outcome when it has ended.
+        has_turn = self._turn.borrow()  # This comes first, because the report would otherwise wake the function.
         step.report(outcome)
         if not has_turn:
-            return
+            return  # Another thread is in the execution, and will see the report.
         self._turn.begin()
         is_sent = False
         try:
@@ -409,7 +410,8 @@ class WorkflowHost:
             self._timer_at = math.inf
             self._loop.call_soon(partial(self._set_timer, None))
         report = WorkflowReport(self._was_cached, replay_ms=None if self._was_cached else self.execution.replay_ms)
-        # The peer estimates how long a handler occupies a thread at a stretch. A workflow has none during its writes.
+        # The peer estimates how long a handler occupies a thread at a stretch. A workflow occupies none while it waits
+        # for a journal write, so the time of its steps is divided among the stretches between its writes.
         stretches = self.execution.driver.journal.writes + 1
         ran_ms = max(MIN_RAN_MS, self._steps_s * 1000 / stretches)
         cpu_ms = self._steps_cpu_s * 1000 / stretches

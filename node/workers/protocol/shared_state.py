@@ -188,6 +188,7 @@ class SharedState:
             _ENTRY.pack_into(
                 self._memory, offset, slot, threading.get_ident(), threading.get_native_id(), time.monotonic(), kind
             )
+        # The mark is read after the entry is written, so either the peer sees the entry or this thread sees the mark.
         if self.is_abandoned(slot):
             self.leave(activity_id)
             return ABANDONED
@@ -226,7 +227,7 @@ class SharedState:
         frames = stacks[-1].splitlines(keepends=True) if stacks else []
         inside = takewhile(lambda frame: not frame.endswith(_OUTERMOST_FRAMES), frames)
         shown = [frame for frame in inside if not any(directory in frame for directory in RUNTIME_DIRECTORIES)]
-        return [frame.replace(" in ", ", in ") for frame in reversed(shown)]
+        return [frame.replace(" in ", ", in ") for frame in reversed(shown)]  # A dump lacks a traceback's comma.
 
     def crashed_thread(self) -> int | None:
         """Return the thread in which the worker has crashed, or None if it could not record that."""

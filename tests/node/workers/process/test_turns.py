@@ -93,7 +93,7 @@ def explore(create_turn: Callable[[], Turn]) -> set[TurnState]:
         holders = (threads.function in ("queued", "running")) + (threads.step != "running")
         assert holders <= 1, "two threads have the turn"
         assert holders or not threads.has_event, "an event was lost"
-        if (state := (turn.state, turn._is_woken, threads)) not in seen:
+        if (state := (turn.state, turn._has_unseen_event, threads)) not in seen:
             seen.add(state)
             orders += [[*order, call] for call in possible_calls(threads)]
     return {state for state, _, _ in seen}
