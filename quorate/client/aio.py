@@ -64,6 +64,7 @@ class AsyncSubmitter:
         request = build_task_request(handler, args, kwargs, self._options)
         core = self._client._core
         if (pipeline := find_pipeline(is_async=True)) is not None:
+            # The caller is already on the client's event loop, so the pipeline can use the core directly.
             pending = await pipeline.submit_async(core, lambda operation: operation(core), operator.call, request)
             return cast("AsyncHandle[Any]", AsyncHandle._for_pipeline(core, pending))
         return (await self._client._submit([request]))[0]
@@ -140,6 +141,7 @@ class AsyncSubmitter:
             TaskFailedError: The task whose result is due next failed.
             TaskCancelledError: The task whose result is due next was cancelled.
         """
+        # A handler may not wait for the results, so it must fail before it submits anything.
         await self._client._core.deadlock_guard.check()
         tasks = (build_task_request(handler, (item,), {}, self._options) for item in items)
         for handle in await self._client._submit(tasks, is_atomic=False):

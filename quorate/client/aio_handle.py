@@ -44,6 +44,7 @@ class _InfoFuture(asyncio.Future[TaskInfo]):
             self._futures.add(self)
 
     def remove_done_callback(self, fn: Callable[[Self], object], /) -> int:
+        """Remove a callback. Once none is left, the client no longer keeps the future alive."""
         removed = super().remove_done_callback(fn)
         self._callback_count -= removed
         if not self._callback_count:
@@ -91,10 +92,10 @@ class AsyncHandle(HandleBase[R]):
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         """Return the current details of the task. See `Handle.info`."""
-        if (ended := self._find_details(self._core)) is not None and not self._needs_confirmation(self._core):
+        if (ended := self._find_details(self._core)) is not None and not self._has_unconfirmed_failure(self._core):
             return ended
         info = await self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
-        return info if consistency == "stale" else self._update(info)
+        return info if consistency == "stale" else self._refresh_cache(info)
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task. See `Handle.cancel`."""
@@ -164,24 +165,26 @@ class AsyncHandle(HandleBase[R]):
 
     async def _await_id(self) -> str:
         """Return the task ID, which a pipelined or transactional submission does not have at first."""
-        if (pending := self._pending) is not None and not pending.submission.is_settled:
+        if (pending := self._pipelined_task) is not None and not pending.submission.is_settled:
             await pending.run(pending.wait)
-        if is_submission_id(self._id):  # A shared poll accepts only task IDs.
+        # The ID of a transactional submission also names its task, but a shared poll accepts only task IDs.
+        if is_submission_id(self._id):
             self._id = (await self._core.transport.call(GET, self._id)).id
         return self.id
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
         """Return the finished task, from the cache, a request of its own or a shared poll."""
-        if (self._info or self._future) and self._needs_confirmation(self._core):
+        # A cached failure may be outdated, because any process can retry the task.
+        if (self._ended_info or self._future) and self._has_unconfirmed_failure(self._core):
             await self._call(lambda core, _: self._confirm_failure(core, timeout))
         limit = asyncio.timeout(timeout)
         try:
             async with limit:
                 await self._await_id()
                 if self._can_wait_directly(timeout):
-                    self._info = await self._core.wait_directly(self.id, None, is_submitter=bool(self.key))
-                if self._info:
-                    return self._info
+                    self._ended_info = await self._core.wait_directly(self.id, None, is_submitter=bool(self.key))
+                if self._ended_info:
+                    return self._ended_info
                 # The future is shared, so one caller's cancellation must not affect the others. Newer versions of
                 # `shield` would leave a callback behind, which keeps the client polling.
                 if not (future := self.future()).done():
@@ -197,7 +200,7 @@ class AsyncHandle(HandleBase[R]):
         task = self.id
         ended = self._find_details(self._core)
         self._future = _InfoFuture(self._core)
-        self._pid = os.getpid()
+        self._future_pid = os.getpid()
         if ended is None:
             self._core.watch(task, FutureListener(self._future, is_submitter=bool(self.key)))
         else:
@@ -219,8 +222,8 @@ async def _start_waiting(
     async with asyncio.timeout(timeout_s) as limit:
         for handle in pending:
             await handle._await_id()
-            if handle._needs_confirmation(handle._core):
-                handle._forget()
+            if handle._has_unconfirmed_failure(handle._core):
+                handle._discard_outcome()  # The task may have been retried since it failed.
     watch_all(pending)
     return pending, limit.when()
 

@@ -95,11 +95,11 @@ class HandleBase(HasOutput[R]):
         "_address",
         "_batch",
         "_converter",
+        "_ended_info",
         "_future",
+        "_future_pid",
         "_id",
-        "_info",
-        "_pending",
-        "_pid",
+        "_pipelined_task",
         "key",
     )
 
@@ -112,25 +112,26 @@ class HandleBase(HasOutput[R]):
         The idempotency key of a request to an address also applies to later runs of the workflow.
         """
         self._converter = converter
-        self._info: TaskInfo | None = None
+        self._ended_info: TaskInfo | None = None
         """The finished task."""
         self._future: Any = None
         """The future of the background poll for the result, once a caller has needed one."""
-        self._pid = 0
+        self._future_pid = 0
         """The process that resolves `_future`, or 0 if the next wait needs a new future."""
         self._batch: Sequence[weakref.ref[Any]] = ()
         """The handles that were submitted together with this one, and share its poll."""
-        self._pending: PendingTask | None = None
+        self._pipelined_task: PendingTask | None = None
         """The pipelined submission, until the handle has taken the task ID from it."""
 
     @property
     def id(self) -> str:  # type: ignore[override]  # it is read-only
         """Task ID. Any process can pass it to `client.task()` to get a handle for the same task."""
-        if (pending := self._pending) is not None:
+        # Inside `quorate.pipeline`, the handle exists before the cluster has assigned the ID.
+        if (pending := self._pipelined_task) is not None:
             if not pending.submission.is_settled:
                 self._wait_for_id(pending)
             self._id = pending.submission.require_id()
-            self._pending = None
+            self._pipelined_task = None
         return self._id
 
     def _wait_for_id(self, pending: PendingTask) -> None:
@@ -151,7 +152,7 @@ class HandleBase(HasOutput[R]):
     def _for_pipeline(cls: Any, client: object, pending: PendingTask) -> Any:
         """Create the handle of a pipelined task, which has no ID yet."""
         handle = cls(client, "", pending.request["key"], find_converter(pending.request))
-        handle._pending = pending
+        handle._pipelined_task = pending
         handle._batch = pending.siblings
         pending.siblings.append(weakref.ref(handle))
         return handle
@@ -175,15 +176,18 @@ class HandleBase(HasOutput[R]):
         self._batch = ()
         # A dead reference gives None, and a pipeline can mix the handles of blocking and async clients.
         others = [other for reference in batch if type(other := reference()) is type(self)]
-        accepted = [other for other in others if other._pending is None or other._pending.submission.id]
+        accepted = [other for other in others if other._pipelined_task is None or other._pipelined_task.submission.id]
         return [self, *accepted]
 
     def _has_failure(self) -> bool:
         """Return whether the handle has seen its task fail or be cancelled."""
         return (ended := self._find_ended()) is not None and ended.state is not State.SUCCEEDED
 
-    def _needs_confirmation(self, core: ClientCore) -> bool:
-        """Return whether a cached failure must be read again, because any process may have retried the task since."""
+    def _has_unconfirmed_failure(self, core: ClientCore) -> bool:
+        """Return whether a cached failure must be read again, because any process may have retried the task since.
+
+        A closed client cannot read it, and therefore keeps the failure.
+        """
         return self._has_failure() and not core.transport.backend.is_closed
 
     def _find_details(self, core: ClientCore) -> TaskInfo | None:
@@ -195,18 +199,22 @@ class HandleBase(HasOutput[R]):
         lacks_args = ended is not None and ended.state is State.SUCCEEDED and ended.args is None
         return None if lacks_args and not core.backend.is_closed else ended
 
-    def _forget(self) -> None:
-        """Discard the cached outcome, so that the next wait asks the cluster again."""
-        self._info = None
-        self._pid = 0
+    def _discard_outcome(self) -> None:
+        """Discard the cached outcome and stop using the current future, so that the next wait asks the cluster."""
+        self._ended_info = None
+        self._future_pid = 0
 
-    def _update(self, info: TaskInfo) -> TaskInfo:
-        """Replace a cached failure, or a cached task without its arguments, with the current state."""
-        if self._has_failure() and info != self._info:
-            self._forget()
-            self._info = info if info.has_ended else None
-        elif self._info is not None and self._info.args is None and info.has_ended:
-            self._info = info
+    def _refresh_cache(self, info: TaskInfo) -> TaskInfo:
+        """Return `info`, which was just read from the cluster, and let it replace an outdated cached outcome.
+
+        A cached failure is outdated if the task has been retried. A cached success is incomplete if a peer pushed it
+        without its large arguments.
+        """
+        if self._has_failure() and info != self._ended_info:
+            self._discard_outcome()
+            self._ended_info = info if info.has_ended else None
+        elif self._ended_info is not None and self._ended_info.args is None and info.has_ended:
+            self._ended_info = info
         return info
 
     async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
@@ -214,26 +222,30 @@ class HandleBase(HasOutput[R]):
         limit_s = None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)  # Even `result(0)` needs this read.
         with suppress(NotFoundError):  # A task that has left the history cannot be retried.
             async with core.backend.timeout(limit_s):
-                self._update(await core.transport.call(GET, self._id or self.id))
+                self._refresh_cache(await core.transport.call(GET, self._id or self.id))
 
     def _needs_watch(self) -> bool:
         """Return whether to start polling for the result: no poll has started in this process, or the last failed."""
         future = self._future
-        if future is None or self._pid != os.getpid():
+        if future is None or self._future_pid != os.getpid():
             return True
         return bool(future.done() and (future.cancelled() or future.exception() is not None))
 
     def _find_ended(self) -> TaskInfo | None:
         """Return the task if it is known to have finished."""
-        if self._info is None and self._future is not None and not self._needs_watch() and self._future.done():
-            self._info = self._future.result()
-        return self._info
+        if self._ended_info is None and self._future is not None and not self._needs_watch() and self._future.done():
+            self._ended_info = self._future.result()
+        return self._ended_info
 
     def _can_wait_directly(self, timeout_s: float | None) -> bool:
-        """Return whether to wait with a request of its own, instead of a shared poll in the background."""
+        """Return whether to wait with a request of its own, instead of a shared poll in the background.
+
+        A handle uses the shared poll if that is already running or serves its whole batch. So does a short wait,
+        because the poll outlasts the timeout, and a caller who repeats the wait then eventually succeeds.
+        """
         is_long = timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S
-        return self._needs_watch() and is_long and self._info is None and not self._batch
+        return self._needs_watch() and is_long and self._ended_info is None and not self._batch
 
     def __repr__(self) -> str:
-        task = self._id if self._pending is None else self._pending.submission.id
+        task = self._id if self._pipelined_task is None else self._pipelined_task.submission.id
         return f"<handle of task {task}>" if task else f"<handle of the submission {self.key}>"

@@ -26,6 +26,8 @@ async def send_with_blobs(
     """Upload blobs and then call `send`, which must be idempotent.
 
     Both steps are repeated if a blob is missing, because it has expired or only another peer's outbox received it.
+
+    `accept` is the query parameter of the uploads. With "local", a peer without quorum stores them in its outbox.
     """
     for attempt in range(1, SUBMISSION_ATTEMPTS + 1):
         upload_error = await _upload(transport, blobs, accept)

@@ -121,6 +121,7 @@ class ClientCore:
             self._reset()
 
     async def close(self) -> None:
+        """Release the locks and close the connections. Then fail the queued submissions and the waits for tasks."""
         try:
             await self.sessions.close()
         finally:
@@ -163,8 +164,9 @@ class ClientCore:
 
     async def submit(self, prepared: PreparedTasks, *, is_atomic: bool) -> list[str]:
         """Submit tasks and return their IDs in order. An atomic batch that is too large is streamed instead."""
+        # A single task can share a request with concurrent calls.
         if len(prepared.bodies) == 1 and is_atomic:
-            if "update" in prepared.tasks[0]:  # A caller that may not wait for the reply must not send the update.
+            if "update" in prepared.tasks[0]:  # A handler may not wait for the reply, so it must not send the update.
                 await self.deadlock_guard.check()
             submission = prepared.to_submission()
             await self.sender.submit(submission, "submit")
@@ -190,6 +192,7 @@ class ClientCore:
         for offset in range(0, len(prepared.tasks), STREAM_BATCH_SIZE):
             tasks = prepared.tasks[offset : offset + STREAM_BATCH_SIZE]
             bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
+            # A task can name another by its `ref`, which the cluster resolves only within one request.
             if ids_by_ref:
                 bodies = [resolve_refs(body, ids_by_ref) for body in bodies]
             positions = itertools.count(offset)
@@ -199,10 +202,11 @@ class ClientCore:
         return ids
 
     async def _submit_by_shard(self, submissions: Sequence[Submission]) -> list[str]:
-        """Submit one batch of a stream, with a concurrent request for each shard."""
+        """Submit one batch of a stream, with a concurrent request for each shard. Return the IDs, or raise an error."""
         router = self.transport.router
         parts = defaultdict[str, list[Submission]](list)
-        # A reference to another shard must be in the same request, so that the peer can name both shards in its error.
+        # Tasks that refer to each other by `ref` stay in one request. If they belong to different shards, the peer
+        # can then name both shards in its error.
         is_split = router.is_sharded and not any(submission.has_ref for submission in submissions)
         for submission in submissions:
             shard = router.shard_of(submission.namespace) if is_split else ""
@@ -232,7 +236,7 @@ class ClientCore:
         try:
             ended = submission.ended or await self.wait(submission.id)
             return await load_result(self.transport, ended)
-        except NotFoundError:
+        except NotFoundError:  # It is a `RequestRejectedError`, but waiting again would not help.
             raise
         except (ConnectError, RequestRejectedError) as error:
             # These errors promise that nothing has happened, so a caller that retries would run the task twice.
@@ -248,7 +252,8 @@ class ClientCore:
         task (`is_submitter`) receives it.
 
         Returns:
-            The finished task, or None at once for a handler or if too many callers are doing this. They use `watch`.
+            The finished task, or None at once if a handler is calling or too many callers are already waiting in this
+            way. The caller must then use `watch`.
 
         Raises:
             TimeoutError: The task did not finish in time.
@@ -261,6 +266,7 @@ class ClientCore:
                 if is_submitter:
                     if pushed := await self.transport.channels.take_result(task):
                         return tasks_api.GET.decode(pushed)
+                    # Without a channel, no result is pushed. Reading one replica gives the same shortcut.
                     if not self.transport.channels.is_open and (succeeded := await self._poll_replica(task)):
                         return succeeded
                 return await self.wait(task)
@@ -346,7 +352,10 @@ class ClientCore:
                 return info
 
     def watch(self, task: str, listener: CompletionListener) -> None:
-        """Poll for a task until it finishes. No poll spans shards, so an unreachable shard delays no other."""
+        """Poll for a task until it finishes. No poll spans shards, so an unreachable shard delays no other.
+
+        Handlers have a waiter of their own, which fails instead of waiting for a task of the handler's cluster.
+        """
         in_handler = self.deadlock_guard.detect_handler()
         key = tag_of(task), in_handler
         if key not in self._waiters:

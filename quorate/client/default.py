@@ -81,7 +81,10 @@ def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[Cl
 
 
 def find_client() -> tuple[Client, Mapping[str, str]]:
-    """Return the default client, and the fields that it adds to a task request that lacks them."""
+    """Return the default client, and the fields that it adds to a task request that lacks them.
+
+    `configure` describes the order of the sources. Only Django's settings provide such fields.
+    """
     if simulated_clusters:
         return simulated_clusters[-1], {}
     if _configured is not None:
@@ -174,7 +177,7 @@ def submit(request: Mapping[str, Any]) -> Handle[Any]:
 
 
 async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
-    """Implement `f.asubmit` outside a handler."""
+    """Implement `f.asubmit` outside a handler: in the caller's transaction, through its pipeline, or directly."""
     client, fields = find_client()
     runner = client._runner
     request = {**fields, **request}
@@ -195,7 +198,7 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
 async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handle[Any]:
     """Submit a task from a thread, which stops retrying if the calling asyncio task is cancelled."""
     runner = client._runner
-    if runner.is_simulated:
+    if runner.is_simulated:  # It takes only virtual time, and needs no thread.
         return client._submit([request])[0]
 
     def send(run: Run) -> Handle[Any]:
@@ -230,7 +233,11 @@ def _add_transactions(found: Handle[T]) -> Handle[T]:
 
 
 def open_handle(client: Client, task: str, converter: Converter) -> Handle[Any]:
-    """Return the handle of `f.handle`."""
+    """Return the handle of `f.handle`, which checks that the task belongs to `f`.
+
+    The handle is transactional if its signals must join the caller's transaction, or if `task` is the ID of a
+    transactional submission, which may not have reached the cluster yet.
+    """
     implicit = find_implicit_transactions()
     if implicit is None and not is_submission_id(task):
         return CheckedHandle(client._runner, task, "", converter)

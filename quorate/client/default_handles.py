@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class CheckedHandle(Handle[T]):
-    """The handle that `f.handle` returns. Its ID may come from a visitor, so it ignores the tasks of other handlers."""
+    """The handle that `f.handle` returns. Its ID may be untrusted input, so it rejects tasks of other handlers."""
 
     __slots__ = ()
 
@@ -51,7 +51,7 @@ class ThreadedHandle(AsyncHandle[T]):
     def __init__(self, handle: Handle[T]) -> None:
         super().__init__(handle._runner.core, handle._id, handle.key, handle._converter)
         self._handle = handle
-        self._pending = handle._pending
+        self._pipelined_task = handle._pipelined_task
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         return await call_cancellably(self._handle._runner, lambda run: self._handle._read(consistency, run))
@@ -60,15 +60,15 @@ class ThreadedHandle(AsyncHandle[T]):
         return await call_cancellably(self._handle._runner, lambda run: self._handle._call(operation, run))
 
     async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
-        if self._handle._runner.is_simulated:
+        if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
             return self._handle._wait(timeout)
         return check_handler(await super()._wait(timeout), self._converter)
 
     def _find_ended(self) -> TaskInfo | None:
         return self._handle._find_ended()
 
-    def _forget(self) -> None:
-        self._handle._forget()
+    def _discard_outcome(self) -> None:
+        self._handle._discard_outcome()
 
     async def _confirm_failure(self, core: ClientCore, timeout_s: float | None) -> None:
         await self._handle._confirm_failure(core, timeout_s)
@@ -85,6 +85,6 @@ class ThreadedHandle(AsyncHandle[T]):
         """Create a future on the running event loop that follows the blocking handle's future."""
         source = self._source = self._handle.future()
         self._future = follow(source)
-        self._pid = os.getpid()
+        self._future_pid = os.getpid()
         if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
-            asyncio.get_running_loop().call_soon(source.exception)
+            asyncio.get_running_loop().call_soon(source.exception)  # This blocks until the task has finished.

@@ -49,7 +49,7 @@ class TaskFuture(Future[R]):
         self._pid = os.getpid()
         self._lock = threading.RLock()
         self._is_pending = True
-        self._thread = 0
+        self._callback_thread = 0
         """The thread that delivers the task's outcome and runs the callbacks."""
 
     def running(self) -> bool:
@@ -78,7 +78,7 @@ class TaskFuture(Future[R]):
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
         """Resolve this future from that of the handle, which has the finished task or the error of the wait."""
-        self._thread = threading.get_ident()
+        self._callback_thread = threading.get_ident()
         if (error := awaited.exception()) is None:
             self._update(awaited.result())
             return
@@ -88,10 +88,10 @@ class TaskFuture(Future[R]):
 
     def _update(self, info: TaskInfo) -> None:
         """Advance the future to the state of the task. Several threads may do this at the same time."""
-        # A claim that was withdrawn leaves an attempt number but no start time.
+        # A claim that a peer withdrew before the handler ran counts as an attempt, but leaves no start time.
         has_started = info.started_at is not None or info.attempt > 1
         if info.state is State.CANCELLED and not has_started:
-            super().cancel()
+            super().cancel()  # Unlike `self.cancel`, this sends no request.
         if has_started or info.has_ended:
             self._leave_pending()
         if not info.has_ended or self.done():
@@ -125,8 +125,8 @@ class Executor(BaseExecutor):
         self._client = client
         self._options: TaskOptions = options or {}
         self._changed = threading.Condition()
-        self._open = True
-        self._submitters: list[int] = []
+        self._is_open = True
+        self._submitting_pids: list[int] = []
         """The process ID of each call that is submitting tasks."""
         self._unfinished: dict[TaskFuture[Any], Future[None]] = {}
         """The unfinished futures, each with another that completes after its callbacks have returned."""
@@ -197,15 +197,16 @@ class Executor(BaseExecutor):
             cancel_futures: Cancel the tasks that have not started.
         """
         with self._changed:
-            self._open = False
-            self._changed.wait_for(lambda: os.getpid() not in self._submitters)
+            self._is_open = False
+            # Submissions in progress must register their futures first. Those of a parent process never end here.
+            self._changed.wait_for(lambda: os.getpid() not in self._submitting_pids)
             unfinished = {future: self._unfinished[future] for future in _exclude_inherited(self._unfinished)}
         if cancel_futures:
             for future in unfinished:
                 future.cancel()
         if wait:
             # A callback that shuts the executor down cannot wait for its own return.
-            wait_for([done for future, done in unfinished.items() if future._thread != threading.get_ident()])
+            wait_for([done for future, done in unfinished.items() if future._callback_thread != threading.get_ident()])
 
     def _build_request(self, fn: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(fn, functools.partial):  # `loop.run_in_executor` has no other way to pass keywords.
@@ -218,14 +219,14 @@ class Executor(BaseExecutor):
     def _submitting(self) -> Iterator[None]:
         """Keep a concurrent `shutdown` from missing the tasks that the block submits."""
         with self._changed:
-            if not self._open:
+            if not self._is_open:
                 raise RuntimeError("the executor has been shut down; create a new one")
-            self._submitters.append(os.getpid())
+            self._submitting_pids.append(os.getpid())
         try:
             yield
         finally:
             with self._changed:
-                self._submitters.remove(os.getpid())
+                self._submitting_pids.remove(os.getpid())
                 self._changed.notify_all()
 
     def _make_futures(self, handles: list[Handle[Any]]) -> list[TaskFuture[Any]]:

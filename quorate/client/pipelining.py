@@ -105,7 +105,11 @@ class Pipeline:
                 await task.run(task.wait)
 
     def iter_unsettled(self, error: BaseException | None) -> Iterator[PendingTask]:
-        """Yield each task that the end of the block has to wait for. Ctrl-C and cancellation do not wait."""
+        """Yield the oldest unsettled task, for which the caller must wait, until none is left.
+
+        Settled tasks are finished on the way. If `error`, the exception that ends the block, is an interruption such as
+        Ctrl-C or a cancellation, nothing is yielded.
+        """
         if self._owner is None or self._owner[0] != os.getpid():  # The parent of a forked process reports its tasks.
             self._pending.clear()
             self._failures.clear()
@@ -136,13 +140,17 @@ class Pipeline:
     def _add(
         self, core: ClientCore, run: Callable[[Operation], Any], call: Call, request: Mapping[str, Any]
     ) -> PendingTask:
-        """Enter the task's submit middleware, and pass the task to the client's sender."""
+        """Enter the task's submit middleware, and pass the task to the client's sender.
+
+        Raise `PipelineError` if an outage or too many rejections have stopped the block.
+        """
         if self._is_stopped:
             raise PipelineError(self._failures)
         middleware = core.prepare([request])
         context = contextvars.copy_context()
         context.run(ACTIVE.set, None)  # A submission by the middleware itself is not pipelined.
         prepared = context.run(middleware.__enter__)
+        # Waiting for one handle also polls for its siblings, so their number is limited.
         if len(self._siblings) >= HANDLES_PER_POLL:
             self._siblings = []
         submission = prepared.to_submission()
@@ -191,6 +199,7 @@ class Pipeline:
             self._failures.append((task.request, error))
             self._failed_bytes += task.submission.size_bytes
             is_at_limit = len(self._failures) >= MAX_FAILURES or self._failed_bytes >= MAX_FAILED_BYTES
+            # An error that is not a permanent rejection indicates an outage, in which later tasks would fail too.
             self._is_stopped |= is_at_limit or not is_permanent(error)
         if task.submission.id:  # The caller may keep the handle, which must not keep the arguments.
             task.request = {}
@@ -212,11 +221,13 @@ class Pipeline:
         if not self._failures:
             return
         failure = PipelineError(self._failures)
+        # Ctrl-C and cancellation must propagate unchanged, so they only get a note.
         if error is not None and _is_interruption(error):
             error.add_note(str(failure))
             return
         if error is not None and not isinstance(error, PipelineError):
             raise failure from error
+        # The block raised nothing, or only the `PipelineError` of a stopped pipeline, which `failure` supersedes.
         _, first_error = self._failures[0]
         raise failure from first_error
 

@@ -99,6 +99,7 @@ def _check_health(client: Client, connect: Connect) -> str:
 def _check_restarted(client: Client, connect: Connect, peer: str, before: MemberInfo) -> str:
     """Return the reason why the peer's restart is incomplete, or an empty string."""
     member = next(member for member in client.cluster().peers if member.id == peer)
+    # A peer's incarnation increases each time that it starts.
     if member.incarnation <= before.incarnation:
         return f"{peer} has not been restarted by the command"
     return _check_health(client, connect)

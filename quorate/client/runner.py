@@ -75,7 +75,7 @@ class BlockingRunner:
         return self._backend.run(coroutine)
 
     def iterate(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
-        """Yield the items of an async generator."""
+        """Yield the items of an async generator, and close it when the iteration ends or is abandoned."""
 
         async def fetch(_: ClientCore) -> T:
             return await anext(items)

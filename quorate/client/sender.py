@@ -95,6 +95,7 @@ class Submission:
     def _choose_error(self, error: Exception | None) -> Exception:
         """Return the final error of an unconfirmed task. It must not deny an effect that the task may have had."""
         if self.is_in_doubt and isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
+            # For example, a revoked token is rejected before the peer looks up the idempotency key.
             return OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
         # A temporary error says nothing about an earlier attempt that got no answer.
         is_conclusive = not self.is_in_doubt or is_permanent(error)
@@ -157,7 +158,7 @@ class Batch:
         self._has_refs = any(submission.has_ref for submission in self.submissions)
 
     async def send(self) -> None:
-        """Settle every submission.
+        """Send the tasks, and resend those without a final answer until the timeout. Then settle the rest as failed.
 
         Raises:
             QuorateError: A request failed as a whole. The caller must settle the remaining submissions.
@@ -171,7 +172,7 @@ class Batch:
             await self._attempt(self.submissions if self._has_refs else pending, deadline)
             has_progressed = any(submission.id for submission in pending)
             pending = [submission for submission in pending if not submission.is_settled]
-            if has_progressed and self.is_bulk:  # A quota admits a few tasks at a time.
+            if has_progressed and self.is_bulk:  # A quota admits a few tasks at a time, so the timeout restarts.
                 deadline = backend.now() + self.transport.timeout_s
                 pause_s = REOPEN_PAUSE_S
             elif any(line.status == HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
@@ -201,8 +202,9 @@ class Batch:
         else:
             self._on_lines([line for line in response.body.split(b"\n") if line])
         for submission in sent:
-            if submission.id:
+            if submission.id:  # The task was accepted, but the response has ended without its result.
                 submission.settle()
+        # The response ended without a line for these tasks, so the peer may have accepted them.
         for submission in self._unanswered.values():
             submission.is_in_doubt = True
         # Another peer may be able to accept the tasks, unless a quota or a limit has rejected them.
@@ -226,7 +228,7 @@ class Batch:
     def _on_outcome(self, line: AcceptedLineInfo | RejectedLineInfo) -> None:
         """Record whether a task was accepted, permanently rejected, or has to be sent again."""
         submission = self._unanswered.pop(line.line, None)
-        if submission is None or submission.is_settled:
+        if submission is None or submission.is_settled:  # A batch with refs also resends its settled tasks.
             return
         if isinstance(line, AcceptedLineInfo):
             submission.id = line.id
@@ -264,7 +266,11 @@ class _Lane:
         """Wakes the flusher when `unacknowledged` shrinks."""
 
     def is_busy(self, now: float) -> bool:
-        """Return whether a new submission has to wait for the acknowledgement of earlier ones."""
+        """Return whether a new submission has to wait for the acknowledgement of earlier ones.
+
+        Pipelined tasks always wait, which keeps their order. Other calls wait only until `held_until`, after which the
+        lane forgets the unacknowledged ones.
+        """
         if self.is_ordered:
             return bool(self.unacknowledged)
         if now >= self.held_until:
@@ -272,7 +278,7 @@ class _Lane:
         return len(self.unacknowledged) >= MAX_UNACKNOWLEDGED
 
     def take_batch(self) -> list[Submission]:
-        """Remove the next tasks from the queue."""
+        """Remove and return as many of the oldest queued tasks as can share a request. The first one always fits."""
         batch = list[Submission]()
         size_bytes = 0
         for submission in islice(self.queue, MAX_BATCH_TASKS):
@@ -308,17 +314,21 @@ class Sender:
         self._transport = transport
         self._backend = transport.backend
         self._lanes: dict[tuple[str, Mode], _Lane] = {}
-        self._shared_until = 0.0
+        self._force_batching_until = 0.0
         """The callers of a batch tend to return together, so until this time the first of them does not go alone."""
 
     async def submit(self, submission: Submission, mode: Mode) -> None:
-        """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once."""
+        """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once.
+
+        An idle client sends the task in a request of its own. Otherwise, the task joins the lane's next batch, unless
+        the caller cannot rely on a background task to send it.
+        """
         if submission.blobs:  # An upload can take long, and must not delay other calls.
             await self._send_alone(submission, LONG_POLL_S if mode == "run" else 0.0)
             return
         lane = self._find_lane(submission, mode)
         now = self._backend.now()
-        is_idle = now >= self._shared_until and not lane.queue and not lane.is_busy(now)
+        is_idle = now >= self._force_batching_until and not lane.queue and not lane.is_busy(now)
         if not is_idle and not self._backend.is_closed and self._backend.can_delegate():
             await self._send_in_batch(lane, submission)
             return
@@ -390,20 +400,21 @@ class Sender:
     def _acknowledge(self, lane: _Lane, batch: Sequence[Submission]) -> None:
         """Record that a peer has answered for some submissions. Wake the flusher, or discard an idle lane."""
         lane.unacknowledged.difference_update(batch)
+        # The callers of a batch tend to submit again together, so the first of them must not be sent alone.
         if len(batch) > 1 and not lane.is_ordered:
-            self._shared_until = self._backend.now() + HOLD_S
+            self._force_batching_until = self._backend.now() + HOLD_S
         if lane.flusher is not None:
             lane.acknowledged.set()
         elif not lane.unacknowledged and self._lanes.get(lane.key) is lane:
             del self._lanes[lane.key]
 
     async def _flush(self, lane: _Lane) -> None:
-        """Send the next batch of a lane as soon as it is its turn."""
+        """Send the next batch of a lane as soon as it is its turn, and settle all its submissions."""
         while lane.is_busy(now := self._backend.now()):
             lane.acknowledged.clear()
             hold_s = None if lane.is_ordered else lane.held_until - now
             if not await self._backend.wait(lane.acknowledged, hold_s):
-                lane.unacknowledged.clear()
+                lane.unacknowledged.clear()  # A slow request must not delay the queue for more than `HOLD_S`.
         task = lane.flusher
         lane.flusher = None
         assert task is not None

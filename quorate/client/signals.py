@@ -49,7 +49,10 @@ async def send_signal(
     signal: Mapping[str, Any],
     **options: Unpack[RequestOptions],
 ) -> T:
-    """Send the result of `build_signal`. The options need a key, because a missing blob repeats the request."""
+    """Send a signal or an update, given as the result of `build_signal`. A large value is uploaded as a blob first.
+
+    The options need an idempotency key, because the request is repeated if the cluster lacks the blob.
+    """
     body = {"value": signal["value"]}
     blobs = PendingBlobs()
     if len(encode_json(signal["value"])) > INLINE_BYTES:
@@ -107,13 +110,14 @@ class UpdateCall:
         except TimeoutError:
             raise TimeoutError(f"workflow {self._task} did not reply within {self._timeout_s} s; {advice}") from None
         except (ConnectError, RequestRejectedError) as error:
+            # These errors promise that nothing has happened, so a caller that retries would send the update twice.
             problem = f"workflow {self._task} has received the update, but its reply could not be read ({error})"
             raise OutcomeUnknownError(f"{problem}; {advice}") from error
         if info.state == "rejected":
             raise UpdateRejectedError(info.task, info.name, info.message)
         if info.state in NO_REPLY_ERRORS:
             raise NO_REPLY_ERRORS[info.state](info.task, info.message)
-        if info.state != "replied":
+        if info.state != "replied":  # No other state tells what has become of the update.
             raise OutcomeUnknownError(info.message)
         return decode_untyped(data) if isinstance(self._update, str) else self._update.decode_reply(data)
 

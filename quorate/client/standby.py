@@ -105,6 +105,7 @@ class Standby:
 
     @contextmanager
     def _election(self) -> Iterator[Election]:
+        """Yield the election, with the given client or with a new one that lasts for the block."""
         with Client() if self._client is None else nullcontext(self._client) as client:
             if not isinstance(client, Client):
                 raise TypeError("got an AsyncClient, but `with` and plain functions need a Client")
@@ -136,13 +137,14 @@ class Standby:
 
     @asynccontextmanager
     async def _election_async(self) -> AsyncIterator[AsyncElection]:
+        """The async form of `_election`."""
         from quorate.client.aio import AsyncClient  # blocking programs do not need aiohttp
 
         async with AsyncClient() if self._client is None else nullcontext(self._client) as client:
             if not isinstance(client, AsyncClient):
                 raise TypeError("got a Client, but `async with` and coroutine functions need an AsyncClient")
             election = client.election(**self._arguments)
-            await election.info()
+            await election.info()  # fail fast on a wrong address; only later outages are retried
             yield election
 
     def _require_outside(self, owner: str) -> str:

@@ -26,8 +26,11 @@ _thread_slots = weakref.WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.S
 
 
 async def call_cancellably(runner: BlockingRunner, function: Callable[[Run], T]) -> T:
-    """Call a function in a thread. If the caller is cancelled, stop the client operations that the function runs."""
-    if runner.is_simulated:
+    """Call a function in a thread. If the caller is cancelled, stop the client operations that the function runs.
+
+    The function must run those operations with the `Run` that it receives.
+    """
+    if runner.is_simulated:  # It takes only virtual time, and needs no thread.
         return function(runner.run)
     cancellation = Cancellation()
 
@@ -48,7 +51,7 @@ async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T
     `asyncio.to_thread` is unsuitable: during an outage, the calls would occupy the application's small executor, and
     a call that was cancelled would still delay the end of the loop and of the process.
     """
-    if runner.is_simulated:
+    if runner.is_simulated:  # It takes only virtual time, and needs no thread.
         return function()
     slots = _thread_slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(MAX_THREADS))
     await slots.acquire()

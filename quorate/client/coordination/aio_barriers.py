@@ -97,6 +97,7 @@ class AsyncBarrier(AsyncResource):
         return generation
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Leave the barrier and wait for the other parties. If the block raised an error, leave without waiting."""
         party = self._party_name()
         participation = self._entered.pop(party, None)
         if participation is None or participation.session.is_inherited:

@@ -64,6 +64,7 @@ async def watch_holders(
                 if event.kind != "lock":
                     continue
                 change = events_api.STREAM.decode_as(msgspec.json.encode(event.data), LockEventInfo)
+                # A newer peer may report a kind of change that this client does not know.
                 if change.fence and change.kind not in _KNOWN_CHANGES:
                     break  # Only the current state shows what this event has done to the holder.
                 previous = holders

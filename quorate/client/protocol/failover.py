@@ -74,6 +74,7 @@ def is_outage(error: QuorateError) -> bool:
     a rejection of the request's credentials or size is permanent, because the client would send the same again.
     """
     if not isinstance(error, RequestRejectedError):
+        # A response that cannot be decoded would be the same next time, unless it is a proxy's page.
         is_undecodable = isinstance(error, InvalidResponseError) and not isinstance(error, _ProxyPageError)
         return isinstance(error, ConnectError | OutcomeUnknownError) and not is_undecodable
     if not is_from_peer(error):
@@ -186,7 +187,7 @@ class Failover:
     in_doubt = ""
     """The reason why an attempt may have taken effect without a response, if there is one."""
 
-    _direct_until: float | None = None
+    _shard_only_until: float | None = None
     """Until when only the peers of the request's shard are tried. See `DIRECT_RETRY_S`."""
     _sent_at = 0.0
     """When the latest attempt began, or 0 before the first."""
@@ -213,7 +214,7 @@ class Failover:
         # A powered-off host consumes a full connection timeout, so try every peer before applying `connect_by`.
         are_all_unreachable = not self._has_reached_peer and self._failures.keys() >= set(candidates)
         give_up_at = min(self.deadline, self.connect_by) if are_all_unreachable else self.deadline
-        needed_s = MIN_ATTEMPT_S if self._sent_at else 0.0
+        needed_s = MIN_ATTEMPT_S if self._sent_at else 0.0  # Only a retry needs a minimum of time.
         if now + pause_s + needed_s >= give_up_at:
             raise self._final_error()
 
@@ -229,14 +230,19 @@ class Failover:
         # The transport allows separate time for large values.
         size_bytes = max(0, len(self.request.body) - self.request.transfer_bytes)
         timeout_s += size_bytes / MIN_UPLOAD_BYTES_PER_S
+        # A busy cluster needs longer for a large batch, and sending the batch again would only add to its load.
         if size_bytes > MIN_BATCH_BYTES_PER_S:
             timeout_s += min(MAX_BATCH_S, size_bytes / MIN_BATCH_BYTES_PER_S)
         return timeout_s
 
     def _list_shard_candidates(self, now: float) -> Sequence[str]:
-        """Return the peers of the request's shard while they are worth trying, and otherwise all endpoints."""
+        """Return the peers of the request's shard while they are worth trying, and otherwise all endpoints.
+
+        A peer that has failed is left out, except for a few seconds after a peer of the shard has answered with an
+        error. The shard is then reachable, and may only be electing a leader.
+        """
         candidates = [peer for peer in self.pool.order if peer in self.pool.direct]
-        stays_with_shard = self._direct_until is not None and now < self._direct_until
+        stays_with_shard = self._shard_only_until is not None and now < self._shard_only_until
         if not stays_with_shard:
             candidates = [peer for peer in candidates if peer not in self._failures]
         return candidates or self.pool.order
@@ -278,8 +284,10 @@ class Failover:
             self.pool.mark_healthy(endpoint)
             return True
         is_peer_error = response.is_peer_error
-        if is_peer_error and self._direct_until is None and endpoint in self.pool.direct:
-            self._direct_until = now + DIRECT_RETRY_S
+        # The shard is reachable and may only be electing a leader, so the retries stay with its peers for a while.
+        if is_peer_error and self._shard_only_until is None and endpoint in self.pool.direct:
+            self._shard_only_until = now + DIRECT_RETRY_S
+        # The request may have been applied. A proxy may have forwarded it before it reported a server error.
         if response.status in UNKNOWN_STATUSES or (response.status >= 500 and not is_peer_error):
             self.on_no_response(endpoint, response.to_error().detail, now)
             self._retry_at[endpoint] = max(self._retry_at[endpoint], now + response.retry_after_s)
@@ -320,7 +328,10 @@ class Failover:
         )
 
     def _proxy_error(self, endpoint: str, response: ClientResponse) -> QuorateError:
-        """Return the error for a response below 500 that no peer has sent."""
+        """Return the error for a response below 500 that no peer has sent.
+
+        A redirect or a web page does not show whether the proxy has forwarded a write, so its outcome is unknown.
+        """
         if response.status < 400:
             message = (
                 f"invalid response to {self.request.method} {self.request.path}: {endpoint} sent a redirect or a web "

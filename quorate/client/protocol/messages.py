@@ -55,7 +55,11 @@ class ClientRequest(NamedTuple):
         return f"<ClientRequest {self.method} {self.path}>"
 
     def find_subject(self) -> tuple[str, str]:
-        """Return the namespace and the task or session ID that determine the shard. At least one of them is empty."""
+        """Return the namespace and the task or session ID that determine the shard. At least one of them is empty.
+
+        The path takes precedence over the body and the query. In place of an ID, a path may have an address, which
+        names a task by its namespace and key.
+        """
         if match := _SUBJECT_PATH.match(self.path):
             identifier = match["identifier"] or ""
             if (address := parse_address(unquote(identifier))) is not None:
@@ -111,6 +115,7 @@ def build_request(
     endpoint: Endpoint[Any], parameter: PathParameter = "", **options: Unpack[RequestOptions]
 ) -> ClientRequest:
     """Build a request for an endpoint, with `parameter` in place of the placeholder in its path."""
+    # An untrusted ID must not be taken for an address, which would select a task by its key.
     if endpoint.path.startswith("/v1/tasks/{id}"):
         check_selector(parameter[0] if isinstance(parameter, tuple) else parameter)
     body = options.pop("body", b"{}" if endpoint.requests else b"")
@@ -125,6 +130,7 @@ def build_request(
         fields["query"] = _encode_query(endpoint, options["query"])
     if "transfer_bytes" not in fields and (len(encoded) > MAX_BODY_BYTES or has_marker(encoded, DOCUMENT_TAG)):
         fields["transfer_bytes"] = value_size(encoded)  # The peer must decode the large values before it can respond.
+    # A channel (a WebSocket) carries only small JSON requests of certain endpoints.
     if endpoint.name in channel.OPERATIONS and len(encoded) < channel.MAX_REQUEST_BYTES:
         fields["fits_channel"] = fields.get("content_type", JSON) == JSON and not fields.get("transfer_bytes")
     return ClientRequest(endpoint.method, endpoint.format_path(parameter), **fields)

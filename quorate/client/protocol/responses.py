@@ -34,6 +34,7 @@ def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
             listener(task.id)
         return make_task_error(task.id, msgspec.to_builtins(task.error) if task.error else {})
     if task.state is State.CANCELLED:
+        # Any other error belongs to an earlier attempt, and does not show where the task was cancelled.
         stack = task.error.traceback if task.error and task.error.type == "Cancelled" else ""
         return TaskCancelledError(task.id, task.reason or "", stack or "")
     return None
@@ -65,7 +66,12 @@ def decode_submit_line(line: bytes) -> AcceptedLineInfo | RejectedLineInfo | Non
 def _decode_either(
     endpoint: Endpoint[Any], line: bytes, key: str, usual: type[T], alternative: type[U]
 ) -> T | U | None:
-    """Decode a line as the type `usual`, or else as `alternative`. Both have the field `key`."""
+    """Decode a line of an NDJSON response as the type `usual`, or else as the error type `alternative`.
+
+    Return None for a kind of line that a newer peer has added. Such a line has neither `key`, the identifying field of
+    both types, nor "status", the HTTP status that every error has. Any other line that fits neither type is invalid,
+    and raises the first error.
+    """
     try:
         return endpoint.decode_as(line, usual)
     except QuorateError:

@@ -268,6 +268,7 @@ def resolve_refs(body: bytes, ids: Mapping[str, str]) -> bytes:
     `ids` maps the refs of earlier batches to task IDs. Other refs are left for the cluster to validate.
     """
     task = decode_exact(body)
+    # A `$result` is always listed in `after` too, so a task without that list refers to no other.
     if not isinstance(after := task.get("after"), list):
         return body
     task["after"] = [ids.get(name, name) if isinstance(name, str) else name for name in after]

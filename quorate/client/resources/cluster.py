@@ -157,6 +157,7 @@ class AsyncOperations(AsyncResource):
         Raises:
             ConflictError: The peer cannot take over.
         """
+        # Without a target, repeating a successful request would move the leadership again.
         retry = RetrySafety.NOT_IDEMPOTENT if to is None else RetrySafety.IDEMPOTENT
         return await self._transport.call(cluster_api.TRANSFER_LEADERSHIP, body=LeaderTransferRequest(to), retry=retry)
 
@@ -234,6 +235,7 @@ class AsyncOperations(AsyncResource):
         request = build_request(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
         response = await self._transport.send(request)
         drain = cluster_api.DRAIN.decode(response.body)
+        # The status must come from the shard of the draining peer.
         shard = response.headers.get(SHARD_HEADER, "")
         deadline = self._backend.deadline_after(grace_period + self._transport.timeout_s)
         while drain.state != "drained":

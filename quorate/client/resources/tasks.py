@@ -119,6 +119,7 @@ class AsyncBulk(AsyncResource):
         Returns:
             The number of tasks that would be changed or left, the reasons for the latter, and a sample.
         """
+        # This action requires a priority, although a preview does not apply it.
         priority = 0 if action == "priority" else None
         body = build_bulk_request(action, filters, dry_run=True, priority=priority, from_=from_, accept=accept)
         # Like a large transfer, a count may take as long as the peer keeps answering other requests.
@@ -187,7 +188,11 @@ class AsyncBulk(AsyncResource):
         return await self._apply(build_bulk_request("purge", filters))
 
     async def _apply(self, body: Mapping[str, Any]) -> BulkReport:
-        """Run a bulk action and count its results, resuming after the last reported task if the connection breaks."""
+        """Run a bulk action and count its results, resuming after the last reported task if the connection breaks.
+
+        If no task is reported for the client's timeout, return an incomplete report with the cursor from which to
+        continue.
+        """
         limit = int(body["limit"])
         progress = _BulkProgress(body.get("cursor"))
         progress_at = self._backend.now()

@@ -76,6 +76,7 @@ class Acquisition(SessionResource):
         self.settle(session_ended_error())
 
     def revoke(self) -> None:
+        """Record that an operator has forced a release. The cluster waits for this client to confirm it."""
         self.has_ended = True
         self.awaits_release = True
         # Later keepalives still extend the session's lease, but must not extend that of this lock.
@@ -108,11 +109,12 @@ class Acquisition(SessionResource):
             self.session.batcher.add(self)
             self.fences = await self._wait_for_grant()
             self.session.mark_held(self)
+            # A turn in a token ring is limited. Its exact start is unknown, so assume the earliest possible time.
             if self._hold_s:
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
             # The lease may have run out if this process was frozen after it got the lock.
             await self.session.transport.outlast_outage(self.session.ensure_trusted, self.remaining_s)
-            if self.awaits_release:
+            if self.awaits_release:  # An operator has revoked the lock since it was granted.
                 raise self._revoked_error()
         except BaseException as error:
             self._abandon(error)
@@ -120,7 +122,8 @@ class Acquisition(SessionResource):
 
     def _abandon(self, error: BaseException) -> None:
         """End the acquisition after an error, and withdraw its request if the cluster may still have it."""
-        # After a transient error, an earlier try on another peer may have succeeded.
+        # After a transient error, an earlier try on another peer may have succeeded. A revoked lock also stays in the
+        # cluster until this client releases it.
         is_refused = isinstance(error, RequestRejectedError) and error.status in REFUSAL_STATUSES
         may_be_queued = self.awaits_release or not is_refused
         self.end()
@@ -194,7 +197,7 @@ class Acquisition(SessionResource):
                 raise
         self.end()
         self.session.detach(self)
-        if not all(confirmations):
+        if not all(confirmations):  # The session repeats the release after its next keepalive.
             self.session.unreleased.add(self.key)
 
     async def _release(self, name: str, fence: int) -> bool:

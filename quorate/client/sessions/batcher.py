@@ -60,7 +60,7 @@ class AcquireBatcher:
         """The lock requests to send in the next batch."""
         self._requests: dict[BackgroundTask, Batch] = {}
         """The HTTP requests in flight, each with the lock requests that it carries."""
-        self._unanswered: BackgroundTask | None = None
+        self._unanswered_request: BackgroundTask | None = None
         """The HTTP request to which the server has not yet begun to respond, if any."""
 
     def add(self, waiter: Waiter) -> None:
@@ -73,9 +73,9 @@ class AcquireBatcher:
         for waiters in (self._queued, *self._requests.values()):
             _fail(waiters, closed)
         requests = set(self._requests)
-        if self._unanswered is not None:
-            requests.add(self._unanswered)
-            self._unanswered = None
+        if self._unanswered_request is not None:
+            requests.add(self._unanswered_request)
+            self._unanswered_request = None
         await self._transport.backend.cancel(requests)
 
     def disown(self) -> None:
@@ -84,12 +84,12 @@ class AcquireBatcher:
 
     def _flush(self) -> None:
         """Start sending the queued lock requests, unless the previous batch has no response yet."""
-        if self._unanswered is None and self._queued and not self._is_inherited:
-            self._unanswered = self._transport.backend.spawn(self._run)
+        if self._unanswered_request is None and self._queued and not self._is_inherited:
+            self._unanswered_request = self._transport.backend.spawn(self._run)
 
     async def _run(self) -> None:
         """Send one batch of lock requests, and pass each result to the caller that is waiting for it."""
-        request = self._unanswered
+        request = self._unanswered_request
         if request is None or request in self._requests:
             return  # Ctrl-C interrupted the `_flush` call that started this task
         waiters = self._requests[request] = self._collect_batch()
@@ -129,8 +129,8 @@ class AcquireBatcher:
 
     def _on_response(self, request: BackgroundTask) -> None:
         """Let the next batch start, because an HTTP request has begun to respond or has ended."""
-        if self._unanswered is request:
-            self._unanswered = None
+        if self._unanswered_request is request:
+            self._unanswered_request = None
         self._flush()
 
     def _collect_batch(self) -> Batch:

@@ -82,7 +82,7 @@ class KeepaliveSession:
         # A short per-peer timeout leaves time to try three peers before the lease expires.
         min_s, max_s = PEER_TIMEOUT_RANGE_S
         self._peer_timeout_s = max(min_s, min(max_s, ttl_s * RENEWAL_TTL_FRACTION))
-        self._is_unconfirmed = False
+        self._has_unconfirmed_keepalive = False
         """Whether the latest keepalive has not succeeded."""
         self._namespace = namespace
         self.foreign_namespaces: set[str] = set()
@@ -97,10 +97,10 @@ class KeepaliveSession:
         self.batcher = AcquireBatcher(transport, ttl_s, lambda: self.id)
         self._key = self._backend.random_token(16)
         self._resources: dict[str, SessionResource] = {}
-        self._requested: Counter[Slot] = Counter()
+        self._requested_slots: Counter[Slot] = Counter()
         """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
-        self._held: Counter[Slot] = Counter()
-        """Like `_requested`, for the requests that have been granted."""
+        self._held_slots: Counter[Slot] = Counter()
+        """Like `_requested_slots`, for the requests that have been granted."""
         self.unreleased: set[str] = set()
         """The keys of the locks whose release has failed.
 
@@ -132,13 +132,14 @@ class KeepaliveSession:
         if self.has_ended or not has_same_timing or namespace in self.foreign_namespaces:
             return False
         router = self.transport.router
+        # `is_sharded` is None until a peer has responded. While the shards are unknown, namespaces share no session.
         if namespace == self._namespace or router.is_sharded is False:
             return True
         shard = router.shard_of(namespace)
         return bool(shard) and shard == router.shard_of(self._namespace, self.id)
 
     def holds_any(self, slots: Sequence[Slot]) -> bool:
-        return any(slot in self._held for slot in slots)
+        return any(slot in self._held_slots for slot in slots)
 
     async def wait_for_response(self) -> None:
         """Wait until the request that is opening or renewing the session, if there is one, has ended."""
@@ -150,30 +151,33 @@ class KeepaliveSession:
 
         A pending request may or may not have reached the cluster, so any count in that range is plausible.
         """
-        return len(self._held) <= acquisition_count <= len(self._requested)
+        return len(self._held_slots) <= acquisition_count <= len(self._requested_slots)
 
     def attach(self, resource: SessionResource) -> None:
         """Register a resource, which keeps the session open until it is detached."""
         self._resources[resource.key] = resource
-        self._requested.update(resource.slots)
+        self._requested_slots.update(resource.slots)
 
     def mark_held(self, resource: SessionResource) -> None:
         """Count the locks of a resource as held, unless it was detached in the meantime."""
         if resource.key in self._resources:
-            self._held.update(resource.slots)
+            self._held_slots.update(resource.slots)
 
     def detach(self, resource: SessionResource) -> None:
         """Forget a resource, and undo what `attach` and `mark_held` have counted for it."""
         if self._resources.pop(resource.key, None) is None:
             return
-        _decrement(self._requested, resource.slots)
+        _decrement(self._requested_slots, resource.slots)
         if resource.fences:
-            _decrement(self._held, resource.slots)
+            _decrement(self._held_slots, resource.slots)
         if not self._resources:
             self._idle_since = self._backend.lease_time()
 
     async def ensure_trusted(self) -> None:
-        """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended."""
+        """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended.
+
+        This also repeats the releases that have failed, or a new acquisition would reenter one of those locks.
+        """
         async with self._renew_lock:
             while not self.is_trusted or self.unreleased:  # a late response may carry an already expired lease
                 if self.has_ended:
@@ -200,6 +204,7 @@ class KeepaliveSession:
 
     async def _open(self) -> None:
         """Create the session in the cluster, and start its keepalives."""
+        # The interval is infinite if automatic renewal is disabled, and the request then omits it.
         interval_s = self._renew_interval_s if 0 < self._renew_interval_s < self.ttl_s else None
         body = SessionRequest(self.ttl_s, self._backend.process_label(), interval_s)
         namespace = self._namespace
@@ -237,12 +242,13 @@ class KeepaliveSession:
         self.has_ended = True
         resources = self._resources
         self._resources = {}
-        self._requested.clear()
-        self._held.clear()
+        self._requested_slots.clear()
+        self._held_slots.clear()
         for resource in resources.values():
             resource.end()
 
     async def _close(self) -> None:
+        """Mark the session and its locks as ended, and briefly try to close it in the cluster."""
         is_open = bool(self.id) and not self.has_ended
         self.mark_ended()
         if is_open:
@@ -272,11 +278,11 @@ class KeepaliveSession:
         """
         probe = build_request(sessions_api.GET, self.id, peer_timeout_s=self._peer_timeout_s)
         try:
-            if self._is_unconfirmed:
+            if self._has_unconfirmed_keepalive:
                 await self.transport.send(probe)
-            self._is_unconfirmed = True
+            self._has_unconfirmed_keepalive = True
             count = await self._send_keepalive(sessions_api.RENEW, probe=probe)
-            self._is_unconfirmed = False
+            self._has_unconfirmed_keepalive = False
         except NotFoundError:
             self.mark_ended()
             raise
@@ -286,7 +292,11 @@ class KeepaliveSession:
             self.unreleased -= unreleased
 
     async def _send_keepalive(self, endpoint: Endpoint[SessionInfo], **options: Unpack[RequestOptions]) -> int:
-        """Extend the lease, and return the number of locks that the session holds or awaits."""
+        """Open or renew the session, and return the number of locks that it holds or awaits in the cluster.
+
+        Locks that an operator has revoked, or that the cluster no longer lists, are marked before the lease is
+        extended.
+        """
         options["peer_timeout_s"] = self._peer_timeout_s
         sent_at = self._backend.lease_time()
         info = await self.transport.call(endpoint, self.id, **options)
@@ -294,7 +304,7 @@ class KeepaliveSession:
         for key in info.revoked:
             if key in self._resources:
                 self._resources[key].revoke()
-        if info.acquisition_count < len(self._held):
+        if info.acquisition_count < len(self._held_slots):
             await self._reconcile()  # The new lease must not cover a lock that is gone.
         self.trusted_until = max(self.trusted_until, sent_at + safe_lease_s(self.ttl_s))
         return info.acquisition_count

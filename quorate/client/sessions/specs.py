@@ -73,7 +73,7 @@ def thread_owner() -> str:
     """
     # If gevent patched `threading` after this module was imported, all greenlets of a thread share `_threads`.
     greenlet = sys.modules["greenlet"].getcurrent() if "greenlet" in sys.modules else None
-    if greenlet is not None and greenlet.parent is not None:
+    if greenlet is not None and greenlet.parent is not None:  # A thread's main greenlet has no parent.
         return _owners.get(greenlet) or _owners.setdefault(greenlet, _make_owner(threading.current_thread().name))
     if not hasattr(_threads, "owner"):
         _threads.owner = _make_owner(threading.current_thread().name)

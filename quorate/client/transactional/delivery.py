@@ -75,7 +75,7 @@ class Round:
         self._batch: list[_Outgoing] = []
         self._names_in_batch: set[str] = set()
         """The IDs, streams and idempotency keys of the rows in `_batch`."""
-        self._receipts: set[str] = set()
+        self._delivered_to_keep: set[str] = set()
         """The delivered rows that stay in the table, because the cluster does not know their tasks by these IDs."""
         self._failures = defaultdict[_Failure, list[str]](list)
         self._postponed_streams: set[str] = set()
@@ -98,9 +98,14 @@ class Round:
         self._record(ids)
 
     def _add(self, outgoing: _Outgoing) -> None:
-        """Add a row to the batch, or send it by itself. The batch is sent first if the row cannot join it."""
+        """Add a row to the batch, or send it by itself. The batch is sent first if the row cannot join it.
+
+        A row is skipped, and left for a later round, during an outage or if an earlier row of its stream must be
+        retried.
+        """
         row, request = outgoing
         names = {row.id, row.stream, request["key"]} - {""}
+        # A row with a target is a signal, which has another endpoint. A large row needs an upload first.
         goes_alone = bool(row.target) or row.size_bytes > INLINE_BYTES
         has_other_namespace = bool(self._batch) and namespace_of(self._batch[0].request) != namespace_of(request)
         depends_on_batch = not self._names_in_batch.isdisjoint([*names, *request.get("after", ())])
@@ -109,7 +114,8 @@ class Round:
         if self.outage is not None or row.stream in self._postponed_streams:
             return
         try:
-            if self._now_ms() - row.sent_ms > DOUBT_LIMIT_MS:  # Sending it again could run the task twice.
+            # The cluster may have accepted an old attempt and forgotten its key, so resending could run the task twice.
+            if self._now_ms() - row.sent_ms > DOUBT_LIMIT_MS:
                 self._succeed(outgoing, self._find_earlier_delivery(outgoing))
             elif row.target:
                 self._succeed(outgoing, self._send_signal(outgoing))
@@ -132,7 +138,10 @@ class Round:
         return request | {name: float(request[name]) - waited_s for name in _list_relative_times(request)}
 
     def _resolve(self, submission_id: str, field: str) -> str:
-        """Return the ID of the task that another transactional submission has created."""
+        """Return the ID of the task that another transactional submission has created.
+
+        If it has created none, raise a rejection that names the request's `field`.
+        """
         if self.tasks.get(submission_id):
             return self.tasks[submission_id]
         # The table still shows a row that this round has delivered as pending.
@@ -146,7 +155,7 @@ class Round:
         state = "rejected" if submission_id in self._rejected else row.state
         if state == "delivered":
             return row.task
-        # The first status makes the dependent row wait for a retry, and the second rejects it.
+        # The dependent row is retried after a 429, because its dependency may still be delivered. A 409 is final.
         status = HTTPStatus.TOO_MANY_REQUESTS if state == "pending" else HTTPStatus.CONFLICT
         raise make_problem(status, f"dependency_{state}", field, f"the submission {submission_id} is {state}")
 
@@ -195,7 +204,8 @@ class Round:
         if not isinstance(error, RequestRejectedError) or error.kind != "key_reused":
             raise error
         if request["key"] == row.id:
-            return ""  # Only this row can have used the key.
+            return ""  # Only this row can have used the key. It is deleted, so the task's ID is not needed.
+        # The caller chose the key, so the task is this row's only if it has the same handler and arguments.
         if _list_relative_times(request):
             info = self._read(AddressText(Address(namespace_of(request), request["key"])))
             if self._run(lambda core: requests.has_arguments(core, info, request)):
@@ -205,7 +215,7 @@ class Round:
     def _find_earlier_delivery(self, outgoing: _Outgoing) -> str:
         """Return the task that an old attempt has created, or reject the row so that an operator decides."""
         row, request = outgoing
-        if not row.target:
+        if not row.target:  # Unlike a task, a signal cannot be looked up by its key.
             try:
                 return self._read(AddressText(Address(namespace_of(request), request["key"]))).id
             except NotFoundError:
@@ -223,8 +233,9 @@ class Round:
         """Note that a row was delivered. `_record` writes this to the table."""
         row = outgoing.row
         self.tasks[row.id] = task
+        # The cluster knows a task by its submission ID only if that is its key. Otherwise, the row must map the two.
         if not row.target and outgoing.request["key"] != row.id:
-            self._receipts.add(row.id)
+            self._delivered_to_keep.add(row.id)
 
     def _fail(self, row: Row, error: QuorateError, *, is_in_doubt: bool = False) -> None:
         """Note that a row was not delivered, and decide whether and when it is retried."""
@@ -244,9 +255,9 @@ class Round:
 
     def _record(self, ids: list[str]) -> None:
         """Write the outcomes of the round to the table, and release the claim on the rows that were not tried."""
-        if delivered := [each for each in self.tasks if each not in self._receipts]:
+        if delivered := [each for each in self.tasks if each not in self._delivered_to_keep]:
             self._table.delete(delivered)
-        for submission_id in sorted(self._receipts):
+        for submission_id in sorted(self._delivered_to_keep):
             self._table.keep_receipt(submission_id, self.tasks[submission_id], self._now_ms())
         for failure, failed in self._failures.items():
             self._table.record_failure(
@@ -270,5 +281,5 @@ def _log_failure(row: Row, error: RequestRejectedError, *, is_final: bool) -> No
     reason += "; the backlog has the full error, see `quorate docs guide/transactions#monitoring`"
     if is_final:
         logger.error("The cluster rejected the transactional submission %s, %s: %s", row.id, subject, reason)
-    elif not row.attempts and error.kind != "dependency_pending":
+    elif not row.attempts and error.kind != "dependency_pending":  # Waiting for another row is normal.
         logger.warning("The transactional submission %s, %s, will be retried: %s", row.id, subject, reason)

@@ -88,10 +88,11 @@ class TransactionalHandle(CheckedHandle[T]):
         runner: The runner of the client.
         task: A submission ID or a task ID.
         converter: The converter of the handler that the task must have.
-        implicit: If set, signals are transactional too.
+        implicit: The framework that knows the caller's transaction, such as Django. If set, a signal is written as a
+            row of that transaction instead of being sent at once.
     """
 
-    __slots__ = ("_implicit", "_public_id", "_relay", "_stream")
+    __slots__ = ("_implicit_transactions", "_public_id", "_relay", "_stream")
 
     def __init__(
         self,
@@ -103,7 +104,7 @@ class TransactionalHandle(CheckedHandle[T]):
         super().__init__(runner, "" if is_submission_id(task) else task, "", converter)
         self._public_id = task
         """The ID that the caller sees, which never changes. `_id` is the task ID, and is empty until it is known."""
-        self._implicit = implicit
+        self._implicit_transactions = implicit
         self._relay: Relay | None = None
         self._stream = ""
 
@@ -136,10 +137,11 @@ class TransactionalHandle(CheckedHandle[T]):
         return self._public_id
 
     def signal(self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = "") -> None:
-        if self._implicit is None:
+        """Write a signal in the caller's transaction if a framework provides one, and otherwise send it now."""
+        if self._implicit_transactions is None:
             super().signal(signal, value, key=key)
         else:
-            write_signal(*self._implicit.locate(), self, build_signal(signal, value), key)
+            write_signal(*self._implicit_transactions.locate(), self, build_signal(signal, value), key)
 
     def __await__(self) -> Generator[Any, None, T]:
         yield from self._await_delivery(None).__await__()
@@ -206,6 +208,8 @@ class TransactionalHandle(CheckedHandle[T]):
         """Call a function that may read the row, in a thread that is allowed to use the database.
 
         If the task ID is known, the function reads nothing and is called directly. It must not wait for the cluster.
+
+        `has_started` tells a `RuntimeError` of the function from the framework's refusal to call it.
         """
         if self._id:
             return function()
@@ -217,10 +221,10 @@ class TransactionalHandle(CheckedHandle[T]):
             return function()
 
         # Another thread would not see the caller's transaction, and would need a second connection from its pool.
-        if self._implicit is not None:
+        if self._implicit_transactions is not None:
             try:
-                return await self._implicit.call_async(call)
-            except RuntimeError:  # An asyncio task can outlive the thread of its request.
+                return await self._implicit_transactions.call_async(call)
+            except RuntimeError:  # An asyncio task can outlive the thread of its request, and then uses another.
                 if has_started:
                     raise
         return await call_in_thread(self._runner, function)
@@ -256,7 +260,10 @@ class TransactionalHandle(CheckedHandle[T]):
             self._id = run(lambda core: core.transport.call(GET, self._public_id, query=query)).id
 
     def _find_undelivered(self, *, with_body: bool = False) -> Row | None:
-        """Return the pending or rejected row, if any. A delivered row provides the task ID."""
+        """Return the pending or rejected row, or None if there is none. A delivered row sets the task ID instead.
+
+        Raise `NotFoundError` if the row belongs to another handler than this handle's.
+        """
         if self._id or not is_submission_id(self._public_id):
             return None
         row = self._find_row(with_body)
@@ -272,7 +279,7 @@ class TransactionalHandle(CheckedHandle[T]):
         for relay in list_relays() if self._relay is None else [self._relay]:
             table = relay.find_table(self._runner)
             row = relay.find_uncommitted(self.id) or table.find(self.id, with_body=with_body)
-            if row is not None and not row.target:
+            if row is not None and not row.target:  # A row with a target is a signal, which creates no task.
                 self._relay = relay
                 return row
         return None
@@ -281,15 +288,16 @@ class TransactionalHandle(CheckedHandle[T]):
 def write_signal(
     relay: Relay, transaction: Transaction, task: HasId | str, signal: Mapping[str, Any], key: str
 ) -> None:
-    """Write the result of `build_signal` for the workflow of any handle or ID."""
+    """Write a signal, given as the result of `build_signal`, as a row for the workflow of any handle or ID."""
     if isinstance(task, ThreadedHandle):
         task = task._handle
     target = task if isinstance(task, str) else (getattr(task, "_address", "") or task.id)
-    # The ID of a handle that has not submitted its task may come from a visitor, so the relay checks the handler.
+    # A handle without a key has not submitted its task. Its ID may be untrusted input, so the relay checks the handler.
     required_handler = ""
     if isinstance(task, CheckedHandle) and not task.key and task._converter is not None:
         required_handler = task._converter.name
-    # The signal joins the stream of the workflow's unique key, so that it stays in order with signals with start.
+    # Rows of one stream are delivered in order. The signal joins that of the workflow's unique key, so that it does not
+    # overtake an earlier `signal_with_start`.
     stream = task._stream if isinstance(task, TransactionalHandle) else ""
     if (address := parse_address(target)) is not None and address.handler:
         stream = name_stream(address.namespace, address.handler, address.key)
@@ -301,7 +309,7 @@ async def _sleep(seconds: float, core: ClientCore) -> None:
 
 
 def describe_row(row: Row) -> TaskInfo:
-    """Return the details of a task that the cluster does not have."""
+    """Return the details of a task whose row has not reached the cluster. A rejected row counts as a failed task."""
     request = msgspec.json.decode(row.body or "{}")
     shown = ("args", "queue", "priority", "key", "unique_key", "labels")
     info = TaskInfo(
@@ -338,12 +346,17 @@ class AsyncTransactionalHandle(ThreadedHandle[T]):
     async def signal(
         self, signal: TypedSignal[V_contra] | str, value: V_contra | None = None, *, key: str = ""
     ) -> None:
-        if (implicit := self._handle._implicit) is None:
+        """Write a signal in the caller's transaction if a framework provides one, and otherwise send it now.
+
+        The row is written in the thread that has the transaction, and a relay delivers it after the commit.
+        """
+        if (implicit := self._handle._implicit_transactions) is None:
             await super().signal(signal, value, key=key)
         else:
             await implicit.call_async(lambda: self._handle.signal(signal, value, key=key))
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
+        """Return the details of the task. Until the submission is delivered, they come from its row."""
         handle = self._handle
         if (row := await handle._use_database(partial(handle._find_undelivered, with_body=True))) is not None:
             return describe_row(row)

@@ -47,7 +47,7 @@ def affects_all_rows(error: QuorateError) -> bool:
 
 
 def is_transient(error: QuorateError) -> bool:
-    """Return whether the cluster, its credentials or a proxy must change, as opposed to the row."""
+    """Return whether the fault lies with the cluster, the credentials or a proxy, so the same row may succeed later."""
     if not isinstance(error, RequestRejectedError) or affects_all_rows(error):
         return True
     if not is_from_peer(error):  # Of a proxy's rejections, only that of the size concerns the row.

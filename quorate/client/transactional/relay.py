@@ -149,7 +149,11 @@ class Relay:
         transaction.on_commit(self._insert(runner, transaction, row))
 
     def _insert(self, runner: BlockingRunner, transaction: Transaction, row: Row) -> Commit:
-        """Write a row, and return the callback that starts its delivery when the transaction commits."""
+        """Write a row, and return the callback that starts its delivery when the transaction commits.
+
+        For a simulated cluster or an in-memory database, nothing is written yet. The callback then inserts the row into
+        a private table and delivers it.
+        """
         table = self.find_table(runner)
         if table is self._table:
             table.insert(row, transaction.execute)
@@ -210,7 +214,10 @@ def read_clock_ms(runner: BlockingRunner) -> int:
 def run_round(
     table: SubmissionTable, runner: BlockingRunner, before_claim: Callable[[], None] = lambda: None
 ) -> Round | None:
-    """Deliver the oldest due rows, or return None if there are none."""
+    """Deliver the oldest due rows, and return the finished round, or None if no row is due.
+
+    `before_claim` is called only if there are rows. It can raise an error to leave them unclaimed.
+    """
     now_ms = partial(read_clock_ms, runner)
     if not (ids := table.list_due(now_ms())):
         return None
@@ -223,14 +230,14 @@ def run_round(
 
 
 def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row) -> None:
-    """Deliver a row at once. A test must notice a rejection, even if it ignores the handle."""
+    """Insert a row and deliver it at once. Raise a rejection, so that a test notices it even without the handle."""
     with runner.defer_inline_tasks():
         table.insert(row, table.database.execute)
         while (finished := run_round(table, runner)) is not None:
             if (error := finished.errors.get(row.id)) is not None and not is_transient(error):
                 table.discard(row.id)
                 raise error
-            if not finished.tasks:
+            if not finished.tasks:  # Nothing was delivered, so another round would fail in the same way.
                 break
 
 
@@ -254,6 +261,7 @@ class _RelayThread:
         self._cleanup_at_ms = 0
 
     def start(self) -> None:
+        """Start the thread in an empty context. If the process cannot run threads, log a warning instead."""
         # Without thread support, uWSGI would suspend the thread between requests, possibly while it holds a lock.
         if getattr(sys.modules.get("uwsgi"), "has_threads", True):
             with suppress(RuntimeError):
@@ -273,6 +281,7 @@ class _RelayThread:
             self._condition.notify()
 
     def stop(self) -> None:
+        """Ask the thread to end, and wait briefly while it delivers the latest commits."""
         with self._condition:
             self._is_stopping = True
             if self._recheck_s < POLL_S:  # The thread may not have seen the latest commit, so it must look once more.
@@ -296,9 +305,10 @@ class _RelayThread:
                 logger.info("The relay of transactional submissions works again")
                 self._failures = 0
             with self._condition:
+                # A framework may report a commit before its row is visible. The next pauses then start short and grow.
                 pause_s = min(pause_s, self._recheck_s)
                 self._recheck_s = min(4 * self._recheck_s, POLL_S)
-            if pause_s == POLL_S and not has_worked:
+            if pause_s == POLL_S and not has_worked:  # An idle relay keeps no database connection.
                 self._close_connection()
         self._close_connection()
 
@@ -317,10 +327,14 @@ class _RelayThread:
             self._condition.wait_for(is_over, max(0.0, pause_s - LINGER_S))
             was_woken = self._is_woken
             self._is_woken = False
+        # During an outage, a last round would only delay the exit.
         return was_woken and not (self._is_stopping and self._failures)
 
     def _deliver_due(self) -> tuple[bool, float]:
-        """Run rounds until no row is due. Return whether there were any, and the seconds until the next is due."""
+        """Run rounds until no row is due. Return whether there were any, and the seconds until the next is due.
+
+        Raise the error of an outage. From time to time, this also deletes the delivered rows whose retention has ended.
+        """
         if is_test_mode_active() or (runner := self._find_runner()).is_simulated:
             return False, POLL_S  # A test has begun since the thread started.
         has_worked = False

@@ -79,6 +79,7 @@ def build_task_row(submission_id: str, request: Mapping[str, Any], now_ms: int) 
     unique_key = request.get("unique_key")
     if "signal" in request and unique_key is None:
         raise ValueError(f"{handler}: a signal with start needs the `unique_key` option, which identifies the workflow")
+    # Submissions with the same unique key affect the same task, so they must be delivered in order.
     stream = "" if unique_key is None else name_stream(namespace_of(request), handler, unique_key)
     return Row(
         id=submission_id, handler=handler, stream=stream, body=body.decode(), size_bytes=len(body), created_ms=now_ms
@@ -88,7 +89,11 @@ def build_task_row(submission_id: str, request: Mapping[str, Any], now_ms: int) 
 def build_signal_row(
     submission_id: str, target: str, handler: str, stream: str, request: Mapping[str, Any], now_ms: int
 ) -> Row:
-    """Return the row of a signal. `request` has its `name`, `value` and `key`, and `stream` may be ""."""
+    """Return the row of a signal. `request` has its `name`, `value` and `key`, and `Row` describes the rest.
+
+    Without a `stream`, the signal stays in order with the others for `target`. Raise `NotFoundError` if `target` cannot
+    name a task.
+    """
     if not (is_task_id(target) or is_submission_id(target) or isinstance(target, AddressText)):
         detail = f"{target!r:.80} is not a task ID"
         raise NotFoundError(404, {"type": "urn:quorate:problem:not_found", "field": "id", "detail": detail})

@@ -154,7 +154,10 @@ class SubmissionTable:
         self._checked_oid = oid
 
     def _is_other_table(self, oid: int, execute: Execute) -> bool:
-        """Return whether the relay reads another table than the caller's, or finds none."""
+        """Return whether the relay reads another table than the caller's, or finds none.
+
+        `oid` identifies the table into which the caller's `execute` has inserted.
+        """
         # A second connection may have to wait for a pool, so it is not opened if a new session must find this table.
         is_found_by_default = (
             "SELECT setting = reset_val OR nspname = ANY(string_to_array(replace(reset_val, ' ', ''), ',')) "
@@ -194,7 +197,11 @@ class SubmissionTable:
         return ids
 
     def _select_due(self, now_ms: int, limit: int, *, skips_failing: bool = False) -> Sequence[Sequence[Any]]:
-        """Return the ID, size and number of attempts of the oldest due rows. Optionally skip repeated failures."""
+        """Return the ID, size and number of attempts of the oldest due rows. Optionally skip repeated failures.
+
+        A row is omitted if it would overtake an earlier row of its stream. In the SQL, `t` is the row and `e` the
+        earlier one.
+        """
 
         def is_ready(row: str) -> str:
             is_due = f"{row}.due_ms <= :now_ms"
@@ -208,7 +215,11 @@ class SubmissionTable:
         return self._run(statement, now_ms=now_ms, token="").rows
 
     def claim(self, ids: Sequence[str], claim: Claim) -> list[Row]:
-        """Claim those rows that are still due, and return the ones that no row of another round must precede."""
+        """Reserve the rows that are still due for one round, and return those that it can send without reordering.
+
+        A claim moves `due_ms` to its own end, which hides the row from other rounds. It also sets `sent_ms`, because
+        the relay may stop after it has sent the row and before it has recorded that.
+        """
         values = {"token": claim.token, "now_ms": claim.at_ms}
         update = (
             f"{self._update} SET claim = :token, due_ms = :until_ms, "
@@ -265,7 +276,7 @@ class SubmissionTable:
     def record_failure(
         self, ids: Sequence[str], claim: Claim, error: str, retry_at_ms: int | None, *, is_in_doubt: bool
     ) -> None:
-        """Postpone rows or, without a time for the retry, reject them."""
+        """End the claim on rows that have failed. Postpone them or, without a time for the retry, reject them."""
         statement = (
             f"{self._update} SET {_UNCLAIM}, state = :state, due_ms = :due_ms, error = :error, "
             "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
@@ -313,6 +324,7 @@ class SubmissionTable:
         return {state: (count, oldest_ms) for state, count, oldest_ms in self._run(statement).rows}
 
     def retry(self, submission_id: str) -> bool:
+        """Make a rejected row pending again, and return whether there was one with this ID."""
         statement = (
             f"{self._update} SET state = 'pending', due_ms = 0, sent_ms = 0, attempts = 0, error = '' "
             "WHERE id = :id AND state = 'rejected'"

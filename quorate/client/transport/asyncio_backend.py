@@ -40,6 +40,7 @@ class AsyncioBackend(Backend):
         await asyncio.sleep(seconds)
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
+        """Send a request through the connection pool for its shard, its socket and its kind (short or long poll)."""
         socket_path = find_socket_path(endpoint)
         max_connections = 0 if request.wait_s else MAX_CONNECTIONS  # Long polls have no limit.
         pool = self._pool(max_connections, request.shard, socket_path)

@@ -229,7 +229,7 @@ class BlockingBackend(Backend):
         try:
             return self._drive(coroutine, _Task())
         finally:
-            for hook in RETURN_HOOKS:
+            for hook in RETURN_HOOKS:  # A worker uses them to interrupt the handler that has called the client.
                 hook()
 
     def join(self, timeout_s: float) -> None:
@@ -259,7 +259,7 @@ class BlockingBackend(Backend):
                         error = raised
                     elif isinstance(raised, StopIteration):
                         return cast(T, raised.value)
-                    elif isinstance(raised, _Interrupted):
+                    elif isinstance(raised, _Interrupted):  # It wraps the application's own `TimeoutError`.
                         raise raised.args[0] from None
                     else:
                         raise
@@ -270,11 +270,15 @@ class BlockingBackend(Backend):
     def _resume(
         self, coroutine: Coroutine[Any, Any, T], task: _Task, value: object, error: BaseException | None
     ) -> Any:
-        """Run the coroutine up to its next wait, and return the function that performs that wait."""
+        """Run the coroutine up to its next wait, and return the function that performs that wait.
+
+        The coroutine receives the `value` or the `error` of its previous wait, unless it was cancelled or has timed
+        out.
+        """
         with self._lock:
             outer = self._current
             self._current = task
-            task.is_nested = outer is not self._idle
+            task.is_nested = outer is not self._idle  # A signal handler or a finalizer has interrupted `outer`.
             try:
                 if task.is_cancelled:
                     error = _Cancelled()
@@ -327,6 +331,7 @@ class BlockingBackend(Backend):
             raise _Interrupted(error) from None
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
+        """Send a request once a slot of its shard is free, and return the response with its body unread."""
         # Long polls have no limit.
         slot = contextlib.nullcontext() if request.wait_s else self._request_slots[request.shard]
         async with slot:
@@ -346,7 +351,8 @@ class BlockingBackend(Backend):
     def _choose_pool(self, endpoint: str) -> "HTTPConnectionPool":
         """Return the endpoint's shared connection pool, or a pool for one request if the shared one is unsuitable."""
         self._expire_pools()
-        # A pool warns about connections beyond its size, and its lock is not reentrant.
+        # A pool warns about connections beyond its size. Its lock is not reentrant, so a signal handler that has
+        # interrupted a request in this thread could deadlock on it.
         if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():
             return self._create_pool(endpoint, self._tls, 1)
         pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)
@@ -354,6 +360,7 @@ class BlockingBackend(Backend):
         return pool
 
     async def connect(self, endpoint: str) -> ByteStream:
+        """Open a connection for a channel. It is registered first, so that `close` can interrupt the attempt."""
         self._expire_pools()
         socket_stream = self._create_stream()
         stream = _Stream(self, socket_stream)
@@ -408,12 +415,14 @@ class BlockingBackend(Backend):
         if self.is_closed or task.is_cancelled:
             exchange.interrupt()
         elif exchange in self._exchanges and (self._watchdog.is_cancelled or self._watchdog not in self._background):
-            # A stream needs no watchdog, because each of its operations reads only once.
+            # The watchdog ends HTTP exchanges that trickle past their deadline. The stream of a channel needs none,
+            # because each of its operations reads only once, so the socket's timeout suffices.
             self._watchdog = self.spawn_optional(self._enforce_deadlines)
         try:
             return await _block(operation)
         except TimeoutError as error:
             # The socket times out only at the deadline, and a timeout of the operating system has an error number.
+            # Any other timeout comes from the application, and must not be retried like that of a silent peer.
             if error.errno is None and self.now() < exchange.deadline - TIMER_TOLERANCE_S:
                 raise _Interrupted(error) from None
             raise
@@ -524,6 +533,7 @@ class BlockingBackend(Backend):
         return await operation  # The application cannot cancel a blocking call as it can an asyncio task.
 
     async def close(self) -> None:
+        """Cancel the background tasks, interrupt the I/O in progress and close the idle connections."""
         # Cancelling a helper of `gather` would leave its caller waiting forever. Its requests fail instead.
         await self.cancel(task for task in list(self._background) if not task.is_optional)
         self._watchdog.cancel()
@@ -547,6 +557,7 @@ class BlockingBackend(Backend):
                 stream.close()
 
     def after_fork(self) -> None:
+        """Drop the parent's connections and tasks in a forked child, without any effect on the parent."""
         self._close_streams(lambda stream: stream.disown())
         for exchange in list(self._exchanges):
             exchange.disown()
@@ -605,6 +616,10 @@ class _Timeout:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Restore the enclosing deadline, and raise `TimeoutError` if this block's own deadline has ended it.
+
+        `task.expired` is the block, if any, that another task has ended early with `BlockingBackend.expire`.
+        """
         if self._task.expired is self:
             self._task.expired = None
         elif self._task.expired is not None:  # An enclosing block has expired since this one was entered.
@@ -650,6 +665,7 @@ class _Semaphore:
         self._waiters: deque[_Task] = deque()
 
     async def __aenter__(self) -> None:
+        """Wait until this task is the first in line and a permit is free, and take that permit."""
         task = self._backend._current
         self._waiters.append(task)
         try:

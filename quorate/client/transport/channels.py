@@ -136,7 +136,10 @@ class ChannelPool:
         return ClientResponse(response.status, response.headers, bytes(response.body), endpoint)
 
     async def take_result(self, task: str, *, may_wait: bool = True) -> bytes | None:
-        """Return a succeeded task as JSON, if a peer has pushed it or, with `may_wait`, does so soon."""
+        """Remove and return a succeeded task as JSON, if a peer has pushed it or, with `may_wait`, does so soon.
+
+        None means that the caller has to request the task.
+        """
         if task not in self._results:
             for state in list(self._endpoints.values()):
                 if channel := next((channel for channel in state.idle if task in channel.watched), None):
@@ -164,7 +167,7 @@ class ChannelPool:
             if not isinstance(error, OSError):  # After a broken channel, the caller requests the task instead.
                 raise
         else:
-            channel.watched.discard(task)  # The caller now requests the task, and needs no second copy.
+            channel.watched.discard(task)  # If no result has arrived, the caller requests it and needs no later push.
             state.idle.append(channel)
         finally:
             state.busy -= 1

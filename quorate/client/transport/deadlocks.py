@@ -35,25 +35,28 @@ class DeadlockGuard:
         self._now = now
         self._polled: dict[tuple[str, str], tuple[float, int]] = {}
         """For a calling task and a waiting task, the time of the first read and the number of reads."""
-        self._caller = ""
-        self._foreign_caller = ""
+        self._calling_task = ""
+        self._task_of_other_cluster = ""
         """The latest calling task that the client's cluster does not know."""
 
     def detect_handler(self) -> bool:
         """Return whether a handler is calling, and remember its task for `is_own_cluster`."""
         task = find_calling_task()
-        self._caller = task or self._caller
+        self._calling_task = task or self._calling_task
         return bool(task)
 
     async def is_own_cluster(self) -> bool:
-        """Return whether the cluster knows the calling task. Addresses and cluster names would not be conclusive."""
-        task = self._caller
-        if task == self._foreign_caller:
+        """Return whether the client's cluster runs the handler that `detect_handler` saw last.
+
+        It does if it knows that handler's task. Comparing addresses or cluster names would not be conclusive.
+        """
+        task = self._calling_task
+        if task == self._task_of_other_cluster:
             return False
         try:
             await self._transport.call(tasks_api.GET, task)
         except NotFoundError:
-            self._foreign_caller = task
+            self._task_of_other_cluster = task
             return False
         except RequestRejectedError as error:
             if error.status != HTTPStatus.FORBIDDEN:  # Without permission to read it, assume that it exists.
@@ -66,7 +69,11 @@ class DeadlockGuard:
             raise WaitInHandlerError
 
     async def read(self, task: str, consistency: str) -> tasks_api.TaskInfo:
-        """Get a task. Raise `WaitInHandlerError` if a handler of the client's cluster is polling for it to start."""
+        """Get a task. Raise `WaitInHandlerError` if a handler of the client's cluster is polling for it to start.
+
+        A handler counts as polling once it has seen the task wait for a worker or a dependency often and for long
+        enough.
+        """
         caller = find_calling_task()
         info = await self._transport.call(tasks_api.GET, task, query={"consistency": consistency})
         since, reads = self._polled.pop((caller, task), (self._now(), 0))

@@ -102,8 +102,10 @@ class EndpointDiscovery:
         """
         for endpoint in self.pool.order:
             view = await self._fetch_members(endpoint)
+            # A peer without quorum may have an outdated list, and another cluster may have taken over the address.
             if view is None or not view.ready or self.pool.cluster not in ("", view.cluster):
                 continue
+            # The addresses in this list would bypass the proxy.
             if await self._is_proxy(endpoint, view):
                 continue
             self.pool.cluster = view.cluster
@@ -115,7 +117,7 @@ class EndpointDiscovery:
     async def _is_proxy(self, endpoint: str, view: PeerListInfo) -> bool:
         """Return whether the endpoint differs from the address that the responding peer announces for itself."""
         announced = next((member.http for member in view.peers if member.id == view.peer), None)
-        if announced is None:
+        if announced is None:  # The peer is not in its own list, so there is nothing to compare.
             return False
         used = urlsplit(endpoint)
         try:
@@ -147,7 +149,7 @@ class EndpointDiscovery:
             return ""
         if endpoint in self.pool.endpoints:
             return endpoint
-        if self._settings.learned_address_risk(endpoint):
+        if self._settings.learned_address_risk(endpoint):  # For example, the token would be sent without TLS.
             return ""
         view = await self._fetch_members(endpoint)
         identity = None if view is None else (view.cluster, view.peer, view.incarnation)
@@ -179,27 +181,31 @@ class ShardDiscovery(EndpointDiscovery):
         super().__init__(shared._backend, shared._settings, pool, shared._send)
         self._on_change = on_change
         self._shard = shard
-        self._listed: dict[str, str] = {}
+        self._ids_in_map: dict[str, str] = {}
         """The peer ID at each of the shard's addresses in the map that the client may contact."""
-        self._foreign: set[str] = set()
+        self._other_shard_urls: set[str] = set()
         """The configured endpoints that belong to other shards."""
 
     def update(self, info: ShardMapInfo, *, is_proxied: bool) -> None:
-        """Adopt a new map. If it came through a proxy, its addresses only identify configured endpoints."""
+        """Record which addresses a new shard map lists for this shard and for others, and schedule a refresh.
+
+        If the map came through a proxy, the client must not bypass that proxy, so it uses only the addresses that are
+        also configured endpoints.
+        """
         configured = self._settings.endpoints
         scheme = configured[0].partition(":")[0]
         self.pool.cluster = info.cluster
-        self._listed = {}
-        self._foreign = set()
+        self._ids_in_map = {}
+        self._other_shard_urls = set()
         for entry in info.shards:
             for peer in entry.peers:
                 with contextlib.suppress(ValueError):
                     url = parse_endpoint(peer.http, scheme)
                     if entry.name != self._shard:
-                        self._foreign.add(url)
+                        self._other_shard_urls.add(url)
                     elif url in configured or not (is_proxied or self._settings.learned_address_risk(url)):
-                        self._listed[url] = peer.id
-        self.pool.set_direct([*self.pool.direct, *(url for url in self._listed if url in configured)])
+                        self._ids_in_map[url] = peer.id
+        self.pool.set_direct([*self.pool.direct, *(url for url in self._ids_in_map if url in configured)])
         self.request_refresh()
 
     async def _refresh(self) -> bool:
@@ -207,7 +213,8 @@ class ShardDiscovery(EndpointDiscovery):
 
         Return whether there was such a list, and all its members were verified.
         """
-        urls = [url for url in dict.fromkeys([*self._listed, *self.pool.endpoints]) if url not in self._foreign]
+        known = dict.fromkeys([*self._ids_in_map, *self.pool.endpoints])
+        urls = [url for url in known if url not in self._other_shard_urls]
         views = await self._backend.gather([partial(self._probe, url) for url in urls[:MAX_PROBES]])
         responding = {url: view for url, view in zip(urls, views, strict=False) if view is not None}
         members: list[str] = []
@@ -225,11 +232,14 @@ class ShardDiscovery(EndpointDiscovery):
         return bool(members) and all(members)
 
     async def _probe(self, url: str) -> PeerListInfo | None:
-        """Use a peer as soon as it has confirmed its identity, without waiting for the other peers."""
+        """Use a peer as soon as it has confirmed its identity, without waiting for the other peers.
+
+        Return its member list, or None if it does not respond or is not the expected peer.
+        """
         view = await self._fetch_members(url)
         if view is None or view.cluster != self.pool.cluster:
             return None
-        if url not in self.pool.endpoints and view.peer != self._listed.get(url):
+        if url not in self.pool.endpoints and view.peer != self._ids_in_map.get(url):
             return None
         self.pool.set_direct([*self.pool.direct, url])
         return view
@@ -240,5 +250,5 @@ class ShardDiscovery(EndpointDiscovery):
             return False
         is_same_shard = response.headers.get(SHARD_HEADER) == self._shard
         if not is_same_shard and endpoint in self._settings.endpoints:
-            self._foreign.add(endpoint)
+            self._other_shard_urls.add(endpoint)
         return is_same_shard

@@ -95,7 +95,7 @@ class HttpTransport:
         """The peers on the responding peer's side of a network partition, or empty if that peer had a quorum."""
         self.timeout_s = timeout_s
         self._connect_s = connect_s
-        self._has_succeeded = False
+        self._has_reached_cluster = False
         self._next_warning_at = -math.inf
 
     async def close(self) -> None:
@@ -125,7 +125,7 @@ class HttpTransport:
         the cluster is probably misconfigured, so it does not wait.
         """
         is_busy = isinstance(error, RequestRejectedError) and error.status in TRANSIENT_STATUSES
-        if not (is_busy or is_outage(error)) or not self._has_succeeded or self.backend.is_closed:
+        if not (is_busy or is_outage(error)) or not self._has_reached_cluster or self.backend.is_closed:
             raise error
         if self.backend.now() >= self._next_warning_at:
             self._next_warning_at = self.backend.now() + OUTAGE_WARNING_INTERVAL_S
@@ -147,7 +147,10 @@ class HttpTransport:
     async def paginate(
         self, endpoint: Endpoint[PageT], items: Callable[[PageT], Sequence[T]], query: Query, parameter: str = ""
     ) -> AsyncGenerator[T, None]:
-        """Iterate over the `items` of every page of a list endpoint. No connection is held between pages."""
+        """Iterate over the `items` of every page of a list endpoint. No connection is held between pages.
+
+        If a list that spans shards lacks some of them, issue an `IncompleteListWarning`.
+        """
         shard = ""
         cursor: str | None = None
         reported_shards: set[str] = set()
@@ -197,6 +200,7 @@ class HttpTransport:
         deadline = self.backend.now() + limit_s
         detector = self.router.detector
         _, pool = self.router.route(request)
+        # A frozen peer looks like a slow task, so the detector probes the peer and ends the read early.
         is_waiting_for_tasks = request.wait_s and request.path.startswith(SUBMIT.path)
         try:
             while True:
@@ -285,14 +289,17 @@ class HttpTransport:
                     unanswered_by.add(endpoint)
                     self._retire_connections(endpoint)
                     failover.on_no_response(endpoint, reason, now())
+                # After a timeout, the next endpoints may be at the same unreachable site, so look for one that
+                # responds.
                 if not has_searched and waited_s >= min(SILENT_S, timeout_s):
                     has_searched = await router.skip_silent_peers(failover.pool, endpoint, deadline - now())
             else:
                 router.on_response(request, shard, endpoint, response)
                 self.island = tuple(filter(None, response.headers.get("Quorate-Island", "").split(",")))
                 if failover.on_response(endpoint, response, now()):
-                    self._has_succeeded = True
+                    self._has_reached_cluster = True
                     return response._replace(follows_unanswered=True) if failover.in_doubt else response
+                # Through a load balancer, a new connection may lead to a healthy peer.
                 may_be_load_balancer = endpoint not in failover.pool.peer_addresses
                 if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR and may_be_load_balancer:
                     self._retire_connections(endpoint)
@@ -347,6 +354,7 @@ class HttpTransport:
 
         If `pool` has other endpoints, a submission or a wait for a task times out early when the peer is frozen.
         """
+        # The peer gets an earlier deadline, so that it can report why it failed before the client gives up.
         margin_s = min(RESPONSE_MARGIN_S, timeout_s * 0.3)
         headers = {**request.headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
         if endpoint not in self._settings.endpoints:  # Another cluster may have taken over a discovered address.
@@ -361,7 +369,7 @@ class HttpTransport:
                     return response
                 response = await self._send_http(endpoint, request, headers, is_streamed)
                 if fits_channel and response.is_success:
-                    self.channels.on_http_success(endpoint)
+                    self.channels.on_http_success(endpoint)  # A channel is opened only after HTTP has worked.
                 return response
             finally:
                 detector.unwatch(timeout)

@@ -40,7 +40,11 @@ class LeaderSearch:
         self._pause_s = MIN_PAUSE_S
 
     def on_referral(self, pool: EndpointPool, follower: str, leader: str) -> None:
-        """Look for the peer `leader`, which the peer at the endpoint `follower` has named."""
+        """Look for the peer `leader`, which the peer at the endpoint `follower` has named.
+
+        The search probes the other endpoints in the background. It is skipped for a client's first few submissions, and
+        backs off while the same leader keeps being named.
+        """
         self._submissions += 1
         now = self._backend.now()
         is_same_leader = leader == self._leader

@@ -96,6 +96,7 @@ class ShardRouter:
 
     def route(self, request: ClientRequest) -> tuple[str, EndpointPool]:
         """Return the shard of a request, or "" if it is unknown, and the endpoints to try."""
+        # Each peer has its own outbox, so only the peer that stored the latest entry can answer.
         if self._outbox_pool is not None and request.path.startswith(reconciliation_api.LIST_OUTBOX.path):
             return "", self._outbox_pool
         if self._map is None:
@@ -139,7 +140,7 @@ class ShardRouter:
         elif shard in self._shards:
             self._shards[shard].request_refresh()
             if endpoint in self._shards[shard].pool.direct:
-                self.pool.mark_failed(endpoint)
+                self.pool.mark_failed(endpoint)  # The requests without a shard should avoid this peer too.
 
     async def skip_silent_peers(self, pool: EndpointPool, silent: str, timeout_s: float) -> bool:
         """Contact the other endpoints concurrently after a timeout, and move the first that responds to the front.
@@ -150,6 +151,7 @@ class ShardRouter:
         others = [endpoint for endpoint in pool.order if endpoint != silent][:MAX_PROBES]
         # Before the first response, three endpoints are most likely the peers of an unsharded cluster.
         min_others = 2 if self.is_sharded else 3
+        # A search pays off only if the silent endpoint may be one of several at the site of another shard.
         if self.is_sharded is False or silent in pool.direct or len(others) < min_others:
             return False
         now = self._backend.now()
@@ -186,7 +188,9 @@ class ShardRouter:
             return  # The endpoint now belongs to another cluster.
         is_direct = self.pool.discovery_enabled and await self._discovery.is_direct(endpoint)
         if is_direct is None:
-            info.version = "unverified"  # A later response causes another check.
+            # It is not known yet whether the endpoint is a proxy. No peer reports this version, so a later response
+            # causes another fetch.
+            info.version = "unverified"
         self._map = info.to_map()
         self._info = info
         self._is_proxied = not is_direct

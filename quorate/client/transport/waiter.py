@@ -94,7 +94,7 @@ class TaskWaiter:
             ids = self._merge_smallest_stream(ids)
         self._streams[stream] = ids
         try:
-            if self._guard is None:
+            if self._guard is None:  # Taking a pushed result can wait, which a handler must not do.
                 await self._take_pushed(ids)
             await self._poll(ids)
         except QuorateError as error:

@@ -105,7 +105,7 @@ class Channel:
         protocol = self._protocol
         protocol.receive_data(data)
         for frame in protocol.events_received():
-            if not isinstance(frame, Frame):
+            if not isinstance(frame, Frame):  # The first event is the HTTP response of the handshake.
                 continue
             if frame.opcode is Opcode.PONG:
                 self._has_pong = True
@@ -131,7 +131,7 @@ class Channel:
         if isinstance(message, ChannelResponse):
             self._response = message
             self.has_responded = True
-            if message.watching:
+            if message.watching:  # The peer promises to push the result of this task.
                 self.watched.add(message.watching)
         elif message.id in self.watched:
             self.watched.remove(message.id)

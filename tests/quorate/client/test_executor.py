@@ -121,7 +121,7 @@ def test_shutdown_includes_a_task_that_is_being_submitted(cluster: FakeCluster) 
     @quorate.submit_middleware
     def pause(_request: dict[str, Any]) -> Iterator[None]:
         entered.set()
-        eventually(lambda: not pool._open, within_s=30)
+        eventually(lambda: not pool._is_open, within_s=30)
         yield
 
     with Client(cluster.endpoints, middleware=[pause]) as client, ThreadPoolExecutor(1) as threads:

@@ -133,7 +133,7 @@ async def test_runs_that_are_sent_separately_do_not_wait_for_each_other(cluster:
     peer = cluster.peers[0]
     peer.script.append((413, {}, {}))
     async with AsyncClient(cluster.endpoints[:1]) as client:
-        client._core.sender._shared_until = math.inf  # All calls share the first request.
+        client._core.sender._force_batching_until = math.inf  # All calls share the first request.
         assert await asyncio.gather(*(client.run("builtin.echo", n) for n in range(4))) == [[n] for n in range(4)]
     assert ["Prefer" in headers for method, *_, headers in peer.requests if method == "POST"] == [True] + [False] * 4
 
@@ -192,7 +192,7 @@ async def test_shared_request_is_retried_only_while_a_caller_waits(cluster: Fake
 
     cluster.peers[0].script.append("freeze")
     async with AsyncClient(cluster.endpoints) as client:
-        client._core.sender._shared_until = math.inf  # All calls share the first request.
+        client._core.sender._force_batching_until = math.inf  # All calls share the first request.
         calls = [asyncio.create_task(client.submit("builtin.echo", n)) for n in range(3)]
         await eventually_async(is_frozen, 10.0, "the request is frozen")
         for call in calls[remaining:]:
@@ -273,7 +273,7 @@ async def test_cancelled_asubmit_is_not_retried(
     cluster.peers[0].script.append("freeze")
     with Client(cluster.endpoints, middleware=[observe]) as client:
         monkeypatch.setattr(default, "_configured", client)
-        client._core.sender._shared_until = math.inf if is_shared else 0.0
+        client._core.sender._force_batching_until = math.inf if is_shared else 0.0
         call = asyncio.create_task(default.submit_async({"handler": "builtin.noop"}))
         await eventually_async(is_frozen, 10.0, "the request is frozen")
         call.cancel()

@@ -41,7 +41,7 @@ class SlowPeer(HttpTransport):
         self.requests: list[ClientRequest] = []
         self.has_session = True
         self.first_has_ended = False
-        self._has_succeeded = False
+        self._has_reached_cluster = False
 
     async def send(self, request: ClientRequest, *, is_streamed: bool = False) -> ClientResponse:
         self.requests.append(request)
