@@ -98,7 +98,9 @@ def grace_s(context: Context) -> float:
 def find_silence_limit_s(attempt: Attempt, step_timeout_ms: int) -> float:
     """Return how long after its latest write the attempt of a workflow counts as hung.
 
-    The margin lets the worker stop a step alone, before the whole attempt times out.
+    Each write restarts the attempt's timeout, which a step with a longer timeout extends. A step may start up to
+    `STEP_START_SLACK_MS` after the write, and the worker needs `STEP_CHECK_S` to notice that it is due. With both
+    margins, the step times out before the whole attempt does.
     """
     return (max(attempt.timeout_ms, step_timeout_ms) + STEP_START_SLACK_MS) / 1000 + STEP_CHECK_S
 

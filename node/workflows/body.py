@@ -977,8 +977,10 @@ class Body:
     def _end_started_work(self, saga: OpenSaga) -> Iterator[Trigger]:
         """End the branches and calls of a failed saga, so that no compensation overtakes the call that it undoes."""
         if self.loop is not None:
-            # The generator is lazy, so that it includes the calls that are requested before the ending acts.
+            # `end` cancels the branches and their calls later, once the loop is idle. The generator is lazy, so that it
+            # includes the calls that are requested until then.
             yield self.loop.branches.end(saga.started, (each for each in saga.started if isinstance(each, Call)))
+        # `end` spares the calls of a cleanup, and a synchronous body has no loop at all.
         calls = [each for each in saga.started if isinstance(each, Call)]
         for call in calls:
             self.replay.calls.cancel(call)

@@ -143,7 +143,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
     assert loop is not None
 
     def cancel() -> None:
-        """Cancel the main branch, unless it has already seen the cancellation. That fails if it has ended."""
+        """Cancel the main branch once. `main.cancel()` returns False if the branch has already ended."""
         body.has_seen_cancellation = body.has_seen_cancellation or main.cancel()
 
     def deliver_event() -> Generator[Wait, None, None]:
@@ -156,14 +156,16 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
             loop.enter_thread()
 
     def run_until(trigger: Trigger) -> Generator[Wait, None, None]:
-        """Run the ready callbacks one by one, and deliver an event only when there is none."""
+        """Run the loop until `trigger` fires. Deliver an event of the journal only when no callback is ready."""
         while not trigger.has_fired:
             execution.check_active()
+            # The branches that are being ended are cancelled here, between callbacks. That may fire the trigger.
             if loop.branches.advance(is_idle=not loop.ready):
                 continue
             if not loop.ready:
                 yield from deliver_event()
             elif not (handle := loop.ready.popleft()).cancelled():
+                # The loop may have changed threads, and asgiref hides its context variables from other threads.
                 handle._context.run(adopt_locals)  # type: ignore[attr-defined]  # `get_context` needs Python 3.12.
                 call_interruptibly(context, handle._run, (), {})
                 body.on_callback_done()
@@ -177,16 +179,17 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         spares_children = _has_returned(main) and not body.has_seen_cancellation
         calls = () if spares_children else body.replay.calls.by_id.values()
         yield from run_until(loop.branches.end(loop.branches.unfinished, calls, spares_children=spares_children))
-        if loop.close_generators():
+        if loop.close_generators():  # Their cleanup runs in new branches, which must end too.
             yield from run_until(loop.branches.end(loop.branches.unfinished, ()))
         value = main.result()
         body.check_awaited()
         return value
     finally:
-        # While the function unwinds, the cleanup that `close` runs must get `Unwind` from its durable operations. After
-        # `has_ended`, it would get `CancelledError`.
-        body.has_ended = execution.outcome is None
-        coroutines = list(body.coroutines) if execution.outcome is not None else []
+        is_unwinding = execution.outcome is not None  # The attempt is ending before the function has.
+        # `close` runs the cleanup of the remaining branches. Their durable operations must raise `Unwind` during an
+        # unwinding, and otherwise `CancelledError`, which `has_ended` selects.
+        body.has_ended = not is_unwinding
+        coroutines = list(body.coroutines) if is_unwinding else []
         loop.close(lambda handle: call_interruptibly(context, handle._run, (), {}))
         loop.leave_thread()
         body.main = None

@@ -25,6 +25,8 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
     raised = _describe_failure(entries)
     # A retry repeats the calls that the failure names and the unfinished children, except for the discarded calls.
     repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
+    # `point` has the risks of repeating this workflow's own calls. A child workflow continues from its own journal and
+    # has risks of its own, so it is listed for the retry to look up.
     handlers = journals.list_submitted_children(entries)
     workflows = {call: handler for call, handler in handlers.items() if call in repeated and store.is_workflow(handler)}
     runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
