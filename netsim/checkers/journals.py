@@ -11,6 +11,7 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from operator import attrgetter
 
 import msgspec
 from msgspec.structs import replace
@@ -45,10 +46,21 @@ FINAL_WRITE = -1
 RESTORE_EVERY = 4
 """The number of log entries between two restores."""
 WORKFLOW_INDEXES = (
-    "abandoning", "backlog_index", "blob_index", "held_by_root", "live_bytes", "namespace_counts", "parked",
-    "copy_expiry", "recent_expiry", "recent_names", "schedule_index", "stopping_counts", "tombstone_bytes",
-    "update_index",
-)  # fmt: skip
+    "blob_index",
+    "held.parked",
+    "held.by_root",
+    "history.copy_expiry",
+    "history.recent_expiry",
+    "history.recent_names",
+    "live_bytes",
+    "namespace_counts",
+    "schedule_index",
+    "stopping_counts",
+    "history.recent_bytes",
+    "workflows.abandoning",
+    "workflows.backlog_index",
+    "workflows.update_index",
+)
 """The in-memory indexes of the `Store` that the commands of workflows change."""
 
 
@@ -237,7 +249,8 @@ class IndexesRestored(Checker):
                 f"the snapshot of peer {host.id} at index {machine.index} is invalid: {error}"
             ) from None
         for name in WORKFLOW_INDEXES:
-            original, rebuilt = _dump(getattr(machine._store, name)), _dump(getattr(restored, name))
+            original = _dump(attrgetter(name)(machine._store))
+            rebuilt = _dump(attrgetter(name)(restored))
             if original != rebuilt:
                 raise self.violation(
                     f"at log index {machine.index}, peer {host.id} has the index {name} = {original}, but a restore "
