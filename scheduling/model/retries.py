@@ -34,7 +34,7 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     repeats: CallNames = ()
     """The calls that may have taken effect, were not undone, and run again in a retry from the failure."""
     after_error: CallNames = ()
-    """The calls and replies that followed the error, other than compensations."""
+    """The calls and replies that followed the error, other than the compensations of calls that the retry repeats."""
     completed: CallNames = ()
     """All calls that may have taken effect and were not undone. A retry from the start repeats them."""
     idle_compensations: CallNames = ()

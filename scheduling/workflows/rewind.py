@@ -22,6 +22,7 @@ from typing import NamedTuple
 from quorate.scheduling.model.journal import Raised
 from quorate.scheduling.model.retries import RetryPoint, select_names
 from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.workflows.arguments import list_argument_digests, list_result_digests
 from quorate.scheduling.workflows.calls import Call
 
 
@@ -66,6 +67,23 @@ class SagaBlock:
         """List the compensations whose call has failed or was never made."""
         pairs = zip_longest(self.compensations, self.paired)
         return [undo for undo, call in pairs if call is None or call.id not in may_have_effect]
+
+    def list_outward_compensations(self, completed: Sequence[Call]) -> list[Call]:
+        """List the compensations that appear to undo one of the `completed` calls from before the block.
+
+        In `payment = charge()`, followed by a saga with `undo(refund, payment); ship()`, a retry would ship a refunded
+        order. The evidence is an argument that an earlier call has received or returned, and no call in the block has.
+        """
+        earlier_values: set[str] = set()
+        for call in completed:
+            if call.number <= self.entered_at:
+                earlier_values |= list_argument_digests(call.record.fingerprint)
+                if call.outcome is not None and call.outcome.result:
+                    earlier_values |= list_result_digests(call.outcome.result)
+        for call in self.calls:
+            if call.record.can_take_effect:
+                earlier_values -= list_argument_digests(call.record.fingerprint)
+        return [undo for undo in self.compensations if earlier_values & list_argument_digests(undo.record.fingerprint)]
 
 
 class Sagas:
@@ -182,6 +200,8 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     completed = [call for call in calls if call.id in run.may_have_effect and call not in undone]
     after_error = [call.record.name for call in calls if call.number > run.error_at]
     after_error += [answer.name for answer in run.answers.values() if answer.number > run.error_at]
+    # The retry keeps the result of a call before the saga, so the operator must know if a compensation has undone it.
+    after_error += [undo.record.name for block in sagas for undo in block.list_outward_compensations(completed)]
 
     in_sagas = {call for block in sagas for call in block.calls}
     failed = [call for call in calls if call in in_sagas or call.id in run.causes]

@@ -342,6 +342,51 @@ def test_preview_names_a_compensation_that_may_have_undone_a_call_before_its_sag
     assert read_advice(services.fail(order)) == (effect, None)
 
 
+@pytest.mark.parametrize("evidence", ["result", "field of the result", "argument"])
+@pytest.mark.parametrize("reserves", [False, True])
+def test_compensation_with_a_value_of_a_call_before_its_saga_needs_a_choice(
+    cluster: Cluster, services: Services, evidence: str, reserves: bool
+) -> None:
+    @quorate.step("pay")
+    def pay(key: str) -> dict[str, str]:
+        services.ledger.append(f"pay {key}")
+        return {"id": "payment-1"}
+
+    def order() -> None:
+        payment = pay("key-1")
+        values = {"result": payment, "field of the result": payment["id"], "argument": "key-1"}
+        with quorate.saga() as undo:
+            undo(services.sync["set_status"], values[evidence])
+            if reserves:
+                undo(services.sync["release"], "order-1")
+                services.sync["reserve"]("order-1")
+            services.sync["ship"]("order-1")
+
+    handle = services.fail(order)
+    effect, needs = read_advice(handle)
+    assert needs == "failure"
+    assert effect is not None
+    assert effect.endswith("although `set_status` ran after the error")
+    assert cluster.bulk.retry(all=True).reasons == {"needs_choice": 1}
+
+    handle.retry(from_="start")
+    handle.result()
+    assert services.ledger.count("pay key-1") == 2
+    assert services.ledger[-1] == "ship order-1"
+
+
+def test_compensation_may_share_an_earlier_value_with_the_calls_of_its_saga(services: Services) -> None:
+    @quorate.step("load")
+    def load(number: int) -> dict[str, int]:
+        return {"number": number}
+
+    def order() -> None:
+        services.sync["charge"]()
+        services.reserve_and_ship(load(7))
+
+    assert read_advice(services.fail(order)) == ("continue at `reserve`", None)
+
+
 def test_inner_saga_that_has_succeeded_is_not_undone_by_the_outer_one(cluster: Cluster, services: Services) -> None:
     def order() -> None:
         with quorate.saga() as outer:
