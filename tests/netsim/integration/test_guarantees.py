@@ -398,6 +398,12 @@ def test_deposed_leader_measures_staleness_from_last_quorum_contact() -> None:
 
 @pytest.mark.slow
 def test_full_history_keeps_failures_and_fair_shares_and_reports_its_losses() -> None:
+    violation = play(runs.SMALL_HISTORY, runtime=serve_scripts).violation
+    assert violation is None, violation
+
+
+@pytest.mark.slow
+def test_only_the_largest_shares_of_a_full_history_lose_rows() -> None:
     worlds: list[World] = []
     # With some seeds, the failed workflows of `default` are briefly the largest share, and rightly lose a row too.
     violation = play(runs.SMALL_HISTORY_WITH_TWO_LOSERS, runtime=serve_scripts, observers=[worlds.append]).violation
