@@ -32,13 +32,18 @@ def test_unit_has_the_same_restrictions_as_that_for_clusters() -> None:
     assert {key for key, value in member.items() if lone.get(key) != value} == {"Description", "ExecStart"}
 
 
+def test_django_override_changes_only_the_environment_and_the_module() -> None:
+    (override,) = re.findall(r"^ExecStart=(.+)", PAGE, re.MULTILINE)
+    command = read_service(DEPLOY / "systemd" / "quorate.service")["ExecStart"]
+    assert override == command.replace("/opt/quorate", "/srv/shop/.venv").replace("shop.tasks", "quorate.contrib.django")
+
+
 @pytest.mark.slow
 def test_unit_serves_the_web_user_and_no_other(host: Host) -> None:
-    (host.directory / "deploy").symlink_to(DEPLOY)
     host.write("/opt/quorate/bin/systemctl", '#!/bin/sh\necho "$@" >> systemctl.log\n', 0o755)
     host.run("id www-data || useradd --system www-data")
-    (commands,) = re.findall(r"^```sh\n(# As root.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
-    host.run(commands)
+    install, enable = re.findall(r"^```sh\n((?:# As root|systemctl enable).*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+    host.run(install + enable)
     unit = (host.directory / "systemctl.log").read_text().removeprefix("enable --now ").strip()
     service = read_service(host.path(f"/etc/systemd/system/{unit}.service"))
     mounts = []
