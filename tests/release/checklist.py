@@ -36,6 +36,7 @@ DIST = ROOT / "dist"
 SDIST = DIST / f"quorate-{VERSION}.tar.gz"
 WHEEL = DIST / f"quorate-{VERSION}-py3-none-any.whl"
 PYTHON = Path(sys.executable)
+DATED_HEADING = re.compile(rf"{re.escape(VERSION)} \(\d{{4}}-\d\d-\d\d\)")
 
 REPOSITORY_TESTS = (
     "tests/test_architecture.py",
@@ -51,10 +52,18 @@ def require(condition: object, problem: str) -> None:
         raise CheckError(problem)
 
 
+def read_changelog_headings(root: Path) -> list[str]:
+    return re.findall(r"^## (.*)", (root / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
+
+
 def check_changelog(root: Path = ROOT) -> None:
-    """The changelog has a dated section for this version."""
-    releases = re.findall(r"^## (\S+) \(\d{4}-\d\d-\d\d\)$", (root / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
-    require(releases[:1] == [VERSION], f"the newest release in CHANGELOG.md must be `## {VERSION} (YYYY-MM-DD)`")
+    """The changelog has a section for this version, which is dated or marked as unreleased."""
+    # Between releases, the section "Unreleased" precedes that of the published version.
+    versions = [heading for heading in read_changelog_headings(root) if heading != "Unreleased"]
+    require(
+        versions and (versions[0] == f"{VERSION} (unreleased)" or DATED_HEADING.fullmatch(versions[0])),
+        f"the newest release in CHANGELOG.md must be `## {VERSION} (YYYY-MM-DD)` or `## {VERSION} (unreleased)`",
+    )
 
 
 def check_images(root: Path = ROOT) -> None:
@@ -156,10 +165,13 @@ def run_first_workflow(quorate: str, directory: Path) -> None:
 
 
 def check_tag(tag: str, root: Path = ROOT) -> None:
-    """The tag names this version, no change is listed as unreleased, and every file is committed."""
+    """The tag names this version, the changelog dates it and has nothing unreleased, and every file is committed."""
     require(tag == f"v{VERSION}", f"the tag is {tag}, but pyproject.toml has the version {VERSION}")
-    changelog = (root / "CHANGELOG.md").read_text("utf-8")
-    require("\n## Unreleased" not in changelog, f"move the unreleased changes in CHANGELOG.md to {VERSION}")
+    headings = read_changelog_headings(root)
+    require(
+        headings and DATED_HEADING.fullmatch(headings[0]),
+        f"CHANGELOG.md has unreleased changes; its first section must be `## {VERSION} (YYYY-MM-DD)`",
+    )
     changes = run("git", "status", "--porcelain", cwd=root)
     require(not changes, f"commit or remove these files:\n{changes}")
 
