@@ -43,7 +43,7 @@ peers:
       max: 8
 
 # Several Raft groups in one cluster, each with its own peers and namespaces (docs/operations/sharding.md).
-# Shards are experimental.
+# Shards are provisional.
 #shards: {office: {namespaces: [accounting]}}
 #default_shard: office             # The shard of all namespaces that are not listed.
 
@@ -127,7 +127,7 @@ failures:
     #deadline: ''
 
 # Default behavior in a minority partition, by queue (docs/guide/islands.md). `on_partition` applies to running tasks,
-# `island` to tasks submitted during the partition, and `on_conflict` to tasks that ran on both sides. Experimental.
+# `island` to tasks submitted during the partition, and `on_conflict` to tasks that ran on both sides. Provisional.
 #queues:
 #  shop: {on_partition: finish, island: run, on_conflict: keep_first}
 

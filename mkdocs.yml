@@ -47,10 +47,16 @@ markdown_extensions:
 
 nav:
   - Home: index.md
-  - Tutorial:
-      - tutorial/quickstart.md
-      - tutorial/testing.md
-      - celery.md
+  - Get started:
+      - Replace Celery in Django:
+          - guide/django.md
+          - celery.md
+          - operations/one-machine.md
+      - Write a durable workflow:
+          - tutorial/quickstart.md
+          - tutorial/workflow.md
+      - Run three peers in production:
+          - operations/deployment.md
   - How-to guides:
       - guide/index.md
       - Essentials:
@@ -72,43 +78,26 @@ nav:
           - guide/unique-tasks.md
           - guide/priorities.md
           - guide/placement.md
-          - guide/circuit-breakers.md
           - guide/atomic-effects.md
-          - guide/checkpoints.md
-          - guide/task-configs.md
-          - guide/builtin-handlers.md
       - Integrations:
-          - guide/django.md
-          - guide/fastapi.md
-          - guide/flask.md
           - guide/sqlalchemy.md
           - guide/transactions.md
-          - guide/agents.md
           - guide/hooks.md
           - guide/logging.md
-          - guide/tracing.md
+          - huey-and-rq.md
       - Coordination:
           - guide/locks.md
           - guide/fencing.md
-          - guide/barriers.md
           - guide/standby.md
-          - guide/service-registry.md
-          - guide/tooz.md
-      - Network partitions:
-          - guide/outbox.md
-          - guide/islands.md
       - Administration:
           - guide/troubleshooting.md
           - guide/bulk-actions.md
           - guide/deploys.md
-          - guide/rollouts.md
-          - guide/namespaces.md
           - guide/access-control.md
           - guide/members.md
-          - guide/plugins.md
       - Testing:
           - guide/testing.md
-          - guide/simulator.md
+          - tutorial/testing.md
   - Concepts:
       - concepts/guarantees.md
       - concepts/limitations.md
@@ -119,13 +108,10 @@ nav:
       - concepts/glossary.md
   - Operations:
       - operations/index.md
-      - operations/one-machine.md
-      - operations/deployment.md
       - operations/offline.md
       - operations/dashboard.md
       - operations/monitoring.md
       - operations/capacity.md
-      - operations/sharding.md
       - operations/growing.md
       - operations/joining.md
       - operations/replacement.md
@@ -139,9 +125,28 @@ nav:
       - operations/restarts.md
       - operations/stalled-tasks.md
       - operations/overload.md
-      - operations/partitions.md
       - operations/recovery.md
       - operations/revocation.md
+  - Provisional features:
+      - guide/circuit-breakers.md
+      - guide/checkpoints.md
+      - guide/task-configs.md
+      - guide/builtin-handlers.md
+      - guide/barriers.md
+      - guide/service-registry.md
+      - guide/fastapi.md
+      - guide/flask.md
+      - guide/tracing.md
+      - guide/agents.md
+      - guide/tooz.md
+      - guide/plugins.md
+      - guide/outbox.md
+      - guide/islands.md
+      - guide/rollouts.md
+      - guide/namespaces.md
+      - guide/simulator.md
+      - operations/sharding.md
+      - operations/partitions.md
   - Reference:
       - reference/python.md
       - reference/types.md
@@ -152,6 +157,8 @@ nav:
       - reference/limits.md
       - reference/metrics.md
       - reference/compatibility.md
+      - reference/django.md
+      - reference/deployment.md
       - features.md
       - dependencies.md
       - releasing.md

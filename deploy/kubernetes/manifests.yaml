@@ -170,5 +170,5 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            # This covers the default limits. See "Memory and disk" in `quorate docs operations/deployment`.
+            # This covers the default limits. See `quorate docs reference/deployment#memory-and-disk`.
             storage: 32Gi

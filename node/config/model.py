@@ -145,7 +145,7 @@ class PeerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     cost: Cost = 0.0
     """Relative cost of running a task on this peer, used by the `cost` strategy."""
     shard: Name | None = None
-    """The shard that this peer belongs to (experimental). Defaults to `default_shard`. It cannot change later."""
+    """The shard that this peer belongs to (provisional). Defaults to `default_shard`. It cannot change later."""
 
     @property
     def socket_path(self) -> Path | None:
@@ -318,7 +318,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     peers: tuple[PeerConfig, ...]
     """The initial members, at most 15 per shard. Three peers tolerate one failure, and five tolerate two."""
     shards: dict[Name, ShardConfig] = {}
-    """The Raft groups of the cluster, by name (experimental). Without this section, all peers form one group."""
+    """The Raft groups of the cluster, by name (provisional). Without this section, all peers form one group."""
     default_shard: Name | None = None
     """The shard of every namespace that no shard lists. It is required with `shards` and cannot change later."""
     modules: tuple[ModuleName, ...] = ()
@@ -340,7 +340,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     failures: FailuresConfig = FailuresConfig()
     """Default retry policy, circuit breakers and recovery plugins."""
     queues: dict[Identifier, PartitionRule] = {}
-    """Default behavior of tasks in a minority partition, by queue name (experimental)."""
+    """Default behavior of tasks in a minority partition, by queue name (provisional)."""
     priority_policy: PluginName | None = None
     """Name of a plugin that orders ready tasks. Defaults to the built-in policy."""
     storage: PluginName | None = None

@@ -56,7 +56,7 @@ _HEADERS: Final = {
         default="include",
     ),
     "Quorate-Shard": _header(
-        "Experimental. In a sharded cluster, the shard of an operation that names no namespace, task or session."
+        "Provisional. In a sharded cluster, the shard of an operation that names no namespace, task or session."
     ),
     "Quorate-Cluster": _header("Name of the expected cluster. A peer of another cluster responds with status 421."),
     "traceparent": _header("W3C trace context."),
@@ -66,17 +66,17 @@ _RESPONSE_HEADERS: Final = {
     "Quorate-Peer": _header("ID of the peer that responded."),
     "Quorate-Members": _header("Version of the member list.", type="integer"),
     "Quorate-Island": _header(
-        "Experimental. Comma-separated peers on this side of a network partition. Sent only without a quorum."
+        "Provisional. Comma-separated peers on this side of a network partition. Sent only without a quorum."
     ),
-    "Quorate-Shard": _header("Experimental. The shard that served the request, in a sharded cluster."),
-    "Quorate-Shard-Map": _header("Experimental. Version of the contacted peer's shard map."),
+    "Quorate-Shard": _header("Provisional. The shard that served the request, in a sharded cluster."),
+    "Quorate-Shard-Map": _header("Provisional. Version of the contacted peer's shard map."),
     "Quorate-Leader": _header("The leader of the shard that served the request, if known."),
     "Quorate-Preferred-Peer": _header(
         "ID of the leader, if it is another peer in the same region. It accepts tasks at a lower cost."
     ),
-    "Quorate-Forwarded-By": _header("Experimental. The peer that forwarded the request to another shard."),
+    "Quorate-Forwarded-By": _header("Provisional. The peer that forwarded the request to another shard."),
     "Quorate-Peer-Key": _header("Hash of the key that identifies a peer without TLS."),
-    "Quorate-Shard-Group": _header("Experimental. The Raft group of the shard that a peer asked about."),
+    "Quorate-Shard-Group": _header("Provisional. The Raft group of the shard that a peer asked about."),
     "Quorate-Index": _header("Log index of the state that the response reflects.", type="integer"),
     "Quorate-Event-ID": _header("The ID after which to resume a stream that has delivered no event yet."),
     "Quorate-Stale-Seconds": _header(
@@ -104,7 +104,20 @@ _COMMON_RESPONSE_HEADERS: Final = (
     "Quorate-Leader",
     "Quorate-Forwarded-By",
 )
-_EXPERIMENTAL_PATHS: Final = ("/v1/shards", "/v1/reconciliations", "/v1/conflicts", "/v1/votes", "/v1/configs")
+_PROVISIONAL_PATHS: Final = (
+    "/v1/barriers",
+    "/v1/breakers",
+    "/v1/channel",
+    "/v1/configs",
+    "/v1/conflicts",
+    "/v1/kv",
+    "/v1/namespaces",
+    "/v1/outbox",
+    "/v1/reconciliations",
+    "/v1/rollouts",
+    "/v1/shards",
+    "/v1/votes",
+)
 _ERRORS: Final = {
     400: "The request is invalid",
     401: "The credentials are missing or invalid",
@@ -290,9 +303,9 @@ def _operation(endpoint: Endpoint[Any]) -> dict[str, Any]:
         "parameters": list(_parameters(endpoint)),
         "responses": _responses(endpoint),
     }
-    if endpoint.path.startswith(_EXPERIMENTAL_PATHS):
-        operation["description"] += " This operation is experimental, and may change in any minor release."
-        operation["x-experimental"] = True
+    if endpoint.path.startswith(_PROVISIONAL_PATHS):
+        operation["description"] += " This operation is provisional, and may change in any minor release."
+        operation["x-provisional"] = True
     if endpoint.requests or endpoint.accepts_any_json:
         content = {JSON: {"schema": _schema(endpoint.requests)}}
         if endpoint.accepts_binary:

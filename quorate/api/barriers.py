@@ -222,7 +222,7 @@ class BallotRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
 
 class VoteInfo(msgspec.Struct):
-    """The state of a vote (experimental).
+    """The state of a vote (provisional).
 
     Attributes:
         generation: Number of this round, since the same name can be used repeatedly. The numbers increase but are not

@@ -112,7 +112,7 @@ class CampaignRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, k
 
 
 class RingRequest(AcquireRequest, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A request for a turn in a token ring (experimental), which rotates among its waiters in descending priority.
+    """A request for a turn in a token ring (provisional), which rotates among its waiters in descending priority.
 
     Attributes:
         hold: Seconds after which the token passes to the next waiter. To be safe, the client should measure this time

@@ -174,7 +174,7 @@ class ConfigRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
 
 class ConfigInfo(msgspec.Struct):
-    """A task config (experimental).
+    """A task config (provisional).
 
     Attributes:
         version: Increases with every change, even if the config is deleted and created again.

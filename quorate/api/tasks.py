@@ -217,13 +217,13 @@ class TaskRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
         on_failure: Handler to run after the final failure.
         labels: User-defined labels for filtering.
         on_dependency_failure: Whether the task fails or still runs when a dependency fails or is cancelled.
-        partition: How the task behaves in a network partition (experimental).
+        partition: How the task behaves in a network partition (provisional).
         requires: Resources that each attempt reserves on its peer. Peers are never overcommitted.
         where: Placement constraints. The task runs only on peers that satisfy all of them.
         prefer: Placement preferences. Peers that satisfy more of them rank higher.
         strategy: Placement strategy. Defaults to the cluster's.
         throttle: Concurrency and rate limits shared with other tasks.
-        config: Name of a task config that supplies defaults (experimental).
+        config: Name of a task config that supplies defaults (provisional).
         allow_unknown_handler: Whether to accept a handler that no peer has registered yet.
         traceparent: W3C trace context of this task. It overrides the `traceparent` header, and may differ when a
             request is repeated with the same idempotency key.
@@ -588,7 +588,7 @@ class TaskInfo(msgspec.Struct):
         schedule: Schedule that created the task, as `namespace/name`.
         occurrence: Scheduled time of the task. Null if it was triggered manually.
         throttle: Concurrency and rate limits shared with other tasks.
-        partition: How the task behaves in a network partition (experimental). Omitted if every option is the default.
+        partition: How the task behaves in a network partition (provisional). Omitted if every option is the default.
         config: The task config that was applied, as `name@version`.
         version: Handler version that a rollout selected for the latest attempt.
         unique_key: Key that prevents duplicates of the task while it is unfinished.

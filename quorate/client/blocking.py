@@ -34,7 +34,7 @@ class Barrier(BlockingWrapper[AsyncBarrier]):
 
 
 class VoteHandle(BlockingWrapper[AsyncVoteHandle]):
-    """A reference to a named vote, created by `client.vote` (experimental)."""
+    """A reference to a named vote, created by `client.vote` (provisional)."""
 
     propose = blocking(AsyncVoteHandle.propose)
     cast = blocking(AsyncVoteHandle.cast)
@@ -66,7 +66,7 @@ class Checkpoints(BlockingWrapper[AsyncCheckpoints]):
 
 
 class Configs(BlockingWrapper[AsyncConfigs]):
-    """Task configs, available as `client.configs` (experimental). Changes affect only later submissions."""
+    """Task configs, available as `client.configs` (provisional). Changes affect only later submissions."""
 
     set = blocking(AsyncConfigs.set)
     get = blocking(AsyncConfigs.get)
@@ -221,7 +221,7 @@ class Resources(BlockingWrapper[AsyncResources]):
         self.checkpoints = Checkpoints(runner, target.checkpoints)
         """The checkpoints that tasks have saved."""
         self.configs = Configs(runner, target.configs)
-        """Task configs, which are named sets of default options (experimental)."""
+        """Task configs, which are named sets of default options (provisional)."""
         self.coordination = Coordination(runner, target.coordination)
         """Lists of the locks, barriers and votes that are in use."""
         self.diagnostics = Diagnostics(runner, target.diagnostics)

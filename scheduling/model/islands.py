@@ -37,7 +37,7 @@ class PartitionRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
 
 
 class Partition(PartitionRule, frozen=True):
-    """How a task behaves when a network partition cuts its peer off from the majority (experimental).
+    """How a task behaves when a network partition cuts its peer off from the majority (provisional).
 
     An option that is None is inherited from the handler, and then from the queue.
 

@@ -35,7 +35,9 @@ def test_unit_has_the_same_restrictions_as_that_for_clusters() -> None:
 def test_django_override_changes_only_the_environment_and_the_module() -> None:
     (override,) = re.findall(r"^ExecStart=(.+)", PAGE, re.MULTILINE)
     command = read_service(DEPLOY / "systemd" / "quorate.service")["ExecStart"]
-    assert override == command.replace("/opt/quorate", "/srv/shop/.venv").replace("shop.tasks", "quorate.contrib.django")
+    assert override == command.replace("/opt/quorate", "/srv/shop/.venv").replace(
+        "shop.tasks", "quorate.contrib.django"
+    )
 
 
 @pytest.mark.slow

@@ -60,8 +60,8 @@ def wait_for_mark(marks: Path, name: str) -> None:
 
 
 def test_every_row_of_the_table_has_a_test() -> None:
-    about_celery = (ROOT / "docs/celery.md").read_text("utf-8").partition("## Huey")[0]
-    first_cells = re.findall(r"^\| (.+?) \|", about_celery, re.MULTILINE)
+    page = (ROOT / "docs/celery.md").read_text("utf-8")
+    first_cells = re.findall(r"^\| (.+?) \|", page, re.MULTILINE)
     assert sorted(first_cells[1:]) == sorted(TESTED_ROWS)
 
 

@@ -14,7 +14,7 @@ import quorate
 from quorate.cli import main
 from quorate.node.http.openapi import build_document
 from quorate.node.system.plugins import KINDS
-from tests.release.public_api import PUBLIC_MODULES, ROOT, describe_module, read_recorded
+from tests.release.public_api import POLICY, PUBLIC_MODULES, ROOT, describe_module, read_recorded
 
 USER_FILES = ("README.md", "CHANGELOG.md", "SECURITY.md", "cluster.example.yaml")
 USER_DIRECTORIES = ("docs", "examples", "deploy")
@@ -111,17 +111,29 @@ def test_version_is_that_of_the_project() -> None:
     assert quorate.__version__ == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
 
 
-def test_help_marks_experimental_features(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_marks_provisional_features(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--help"]) == 0
     text = " ".join(capsys.readouterr().out.split())
-    assert re.search(r"--shard NAME [^.]*\(experimental\)", text)
-    assert re.search(r" island [^.]*\(experimental\)", text)
-    assert re.search(r" config [^.]*\(experimental\)", text)
+    assert re.search(r"--shard NAME [^.]*\(provisional\)", text)
+    for command in ("breaker", "config", "island", "kv", "namespace", "netsim", "rollout"):
+        assert re.search(rf" {command} [A-Z][^.]*\(provisional\)", text), command
     assert main(["coord", "--help"]) == 0
-    assert re.search(r" vote [^.]*\(experimental\)", capsys.readouterr().out)
+    assert re.search(r" vote [^.]*\(provisional\)", capsys.readouterr().out)
 
 
-def test_openapi_marks_experimental_features() -> None:
+def test_openapi_marks_provisional_features() -> None:
     paths = json.loads(build_document("example"))["paths"]
-    marked = [path for path in paths for operation in paths[path].values() if operation.get("x-experimental")]
-    assert {path.split("/")[2] for path in marked} == {"shards", "reconciliations", "conflicts", "votes", "configs"}
+    marked = [path for path in paths for operation in paths[path].values() if operation.get("x-provisional")]
+    assert {path.split("/")[2] for path in marked} == {
+        *("barriers", "breakers", "channel", "configs", "conflicts", "kv"),
+        *("namespaces", "outbox", "reconciliations", "rollouts", "shards", "votes"),
+    }
+
+
+def test_policy_lists_every_feature_whose_guide_calls_it_provisional() -> None:
+    pages = [
+        path
+        for path in (ROOT / "docs/guide").glob("*.md")
+        if "This feature is [provisional]" in path.read_text("utf-8")
+    ]
+    assert [path.name for path in pages if f"(../guide/{path.name})" not in POLICY] == []

@@ -55,7 +55,7 @@ CONFLICT_COLUMNS = ("id", "task", "handler", "cause", "on_conflict", "phase", "o
 
 @click.group(cls=ClientGroup, commands=[outbox])
 def island() -> None:
-    """Manage work done without a quorum (experimental).
+    """Manage work done without a quorum (provisional).
 
     An island is a group of peers on the minority side of a network partition. Its peers can store new tasks in a local
     outbox, and run those with the partition option `island=run`. When the network heals, they upload their results,

@@ -53,7 +53,7 @@ COMMON_OPTIONS = (
     _option("cert", "Client certificate.", metavar="PEM"),
     _option("tls-key", "Private key of the client certificate.", metavar="PEM", envvar="QUORATE_KEY"),
     _option("insecure-discovery", "Without TLS, also send the token to discovered peer addresses.", is_flag=True),
-    _option("shard", "The shard for commands that name no namespace, task or peer (experimental).", metavar="NAME"),
+    _option("shard", "The shard for commands that name no namespace, task or peer (provisional).", metavar="NAME"),
     _option("timeout", f"Time limit per request, including failover (default: {TIMEOUT_S:g}).", type=Seconds(0.1)),
     OUTPUT,
     _option("debug", "Print a traceback on errors.", is_flag=True),

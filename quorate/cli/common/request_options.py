@@ -74,7 +74,7 @@ _SYNTAX: dict[str, dict[str, Any]] = {
     "partition": _repeatable(
         "NAME=VALUE",
         _parse_partition,
-        "Experimental: on_partition=stop|finish|continue, island=wait|run, on_conflict=POLICY, merge=HANDLER or "
+        "Provisional: on_partition=stop|finish|continue, island=wait|run, on_conflict=POLICY, merge=HANDLER or "
         "compensate=HANDLER[=JSON]",
     ),
     "requires": _repeatable("NAME=AMOUNT", parse_pairs, "cpu=2 or memory=4GiB"),

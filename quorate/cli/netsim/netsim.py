@@ -12,7 +12,7 @@ SECTIONS = {
 
 @click.group(cls=LazyGroup, sections=SECTIONS)
 def netsim() -> None:
-    """Test the cluster with simulation and fault injection.
+    """Test the cluster with simulated faults (provisional).
 
     The simulator runs the production peer code with simulated clocks, networks, disks and clients. A seed produces the
     same run on every machine.

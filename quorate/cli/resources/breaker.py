@@ -12,7 +12,7 @@ COLUMNS = ("kind", "name", "state", "since", "failed", "succeeded", "probes", "h
 
 @click.group(cls=ClientGroup)
 def breaker() -> None:
-    """Inspect and reset circuit breakers."""
+    """Inspect and reset circuit breakers (provisional)."""
 
 
 @breaker.command("list")

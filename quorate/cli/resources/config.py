@@ -14,7 +14,7 @@ COLUMNS = ("name", "version", *ConfigRequest.__struct_fields__)
 
 @click.group(cls=ClientGroup)
 def config() -> None:
-    """Manage named sets of task defaults (experimental)."""
+    """Manage named sets of task defaults (provisional)."""
 
 
 @config.command("set", epilog=examples("config set nightly --max-parallel 4 --retries 3"))

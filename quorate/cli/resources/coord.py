@@ -80,7 +80,7 @@ BARRIER_COLUMNS = ("name", "state", "present", "parties", "generation", "ends_in
 
 @click.group(cls=ClientGroup)
 def barrier() -> None:
-    """Make processes wait for each other at a barrier."""
+    """Make processes wait for each other at a barrier (provisional)."""
 
 
 @barrier.command("wait", epilog=examples("coord barrier wait deploy 3 --party web-1"))
@@ -128,7 +128,7 @@ VOTE_COLUMNS = ("name", "state", "detail", "value", "ends_in")
 
 @click.group(cls=ClientGroup)
 def vote() -> None:
-    """Inspect and close votes (experimental)."""
+    """Inspect and close votes (provisional)."""
 
 
 @vote.command(epilog=examples("coord vote close release"))

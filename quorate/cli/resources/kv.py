@@ -19,7 +19,7 @@ EXPECT = click.option(
 
 @click.group(cls=ClientGroup)
 def kv() -> None:
-    """Read and write the key-value store."""
+    """Read and write the key-value store (provisional)."""
 
 
 @kv.command(epilog=examples("kv get tax-rate"))

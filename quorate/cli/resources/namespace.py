@@ -14,7 +14,7 @@ COLUMNS = ("name", "weight", "live_now", "live", "running_now", "running", "rate
 
 @click.group(cls=ClientGroup)
 def namespace() -> None:
-    """Manage the quotas and weights of namespaces (tenants)."""
+    """Manage the quotas and weights of namespaces (provisional)."""
 
 
 @namespace.command("list")

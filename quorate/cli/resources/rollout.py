@@ -33,7 +33,7 @@ def _show(connection: CliConnection, info: RolloutInfo) -> None:
 
 @click.group(cls=ClientGroup)
 def rollout() -> None:
-    """Manage canary rollouts of handlers, plugins and flags."""
+    """Manage canary rollouts of code and flags (provisional)."""
 
 
 @rollout.command(

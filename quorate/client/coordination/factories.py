@@ -142,7 +142,7 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
         wait: Duration | None = None,
         namespace: str = DEFAULT_NAMESPACE,
     ) -> LockT:
-        """Create a participant in a token ring: a lock that rotates among its waiters (experimental).
+        """Create a participant in a token ring: a lock that rotates among its waiters (provisional).
 
         The token passes from the highest priority to the lowest and then starts over.
 
@@ -221,7 +221,7 @@ class CoordinationFactories(Generic[LockT, ElectionT, BarrierT, MembershipT, Vot
         return cast(MembershipT, self._adapt(AsyncMembership(self._core, spec, wait=0, owner=member)))
 
     def vote(self, name: str, *, namespace: str = DEFAULT_NAMESPACE) -> VoteT:
-        """Return a handle for a vote, in which named voters accept or reject a proposal (experimental).
+        """Return a handle for a vote, in which named voters accept or reject a proposal (provisional).
 
         Args:
             name: Vote name.

@@ -19,7 +19,7 @@ from quorate.scheduling.policy.votes import Choice, VoteRule
 
 
 class AsyncVoteHandle(AsyncResource):
-    """A reference to a named vote, created by `client.vote` (experimental)."""
+    """A reference to a named vote, created by `client.vote` (provisional)."""
 
     def __init__(self, core: ClientCore, name: str, namespace: str) -> None:
         super().__init__(core)

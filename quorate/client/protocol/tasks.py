@@ -88,7 +88,7 @@ class SharedOptions(TypedDict, total=False):
         strategy: Name of the placement strategy.
         throttle: Limits on concurrent attempts (`running`) and on the start rate (`starts` and `per`). The tasks of a
             namespace share them if they have the same `key`, which defaults to the handler's name.
-        partition: How the task behaves in a network partition (experimental).
+        partition: How the task behaves in a network partition (provisional).
     """
 
     queue: str
@@ -126,7 +126,7 @@ class TaskOptions(SharedOptions, total=False):
         held: Keep the task from running until `client.ready` is called.
         after: Handles or IDs of the tasks that must finish first. Handles among the arguments are added to it.
         on_dependency_failure: Action to take if a task in `after` does not succeed.
-        config: Name of a task config that supplies defaults (experimental).
+        config: Name of a task config that supplies defaults (provisional).
         allow_unknown_handler: Accept the task even if no peer has registered its handler.
     """
 

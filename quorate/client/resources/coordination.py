@@ -44,7 +44,7 @@ class AsyncCoordination(AsyncResource):
         return self._transport.paginate(barriers_api.LIST, lambda page: page.items, query)
 
     def votes(self, prefix: str = "", *, namespace: str = DEFAULT_NAMESPACE) -> AsyncGenerator[VoteInfo, None]:
-        """List the open and recently decided votes (experimental).
+        """List the open and recently decided votes (provisional).
 
         Args:
             prefix: Include only names that start with this prefix.

@@ -78,7 +78,7 @@ class AsyncNamespaces(AsyncResource):
 
 
 class ConfigFields(TypedDict, total=False):
-    """The settings of a task config (experimental). Values in a submission take precedence.
+    """The settings of a task config (provisional). Values in a submission take precedence.
 
     Attributes:
         strategy: Placement strategy.
@@ -102,7 +102,7 @@ class ConfigFields(TypedDict, total=False):
 
 
 class AsyncConfigs(AsyncResource):
-    """Task configs, available as `client.configs` (experimental). Changes affect only later submissions."""
+    """Task configs, available as `client.configs` (provisional). Changes affect only later submissions."""
 
     async def set(self, name: str, **fields: Unpack[ConfigFields]) -> ConfigInfo:
         """Create a config, or replace all of its settings.

@@ -21,7 +21,7 @@ class AsyncResources(AsyncTaskMethods, AsyncClusterMethods):
         self.checkpoints = AsyncCheckpoints(core)
         """The checkpoints that tasks have saved."""
         self.configs = AsyncConfigs(core)
-        """Task configs, which are named sets of default options (experimental)."""
+        """Task configs, which are named sets of default options (provisional)."""
         self.coordination = AsyncCoordination(core)
         """Lists of the locks, barriers and votes that are in use."""
         self.diagnostics = AsyncDiagnostics(core)
