@@ -154,6 +154,13 @@ nav:
       - reference/http.md
       - reference/channel.md
       - reference/configuration.md
+      - reference/client.md
+      - reference/type-conversion.md
+      - reference/retries.md
+      - reference/schedules.md
+      - reference/workers.md
+      - reference/transactions.md
+      - reference/access-control.md
       - reference/limits.md
       - reference/metrics.md
       - reference/compatibility.md

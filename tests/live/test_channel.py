@@ -106,8 +106,8 @@ def nginx() -> str:
 
 
 def test_documented_nginx_configuration_preserves_encoded_names(nginx: str, shared: LiveCluster) -> None:
-    guide = (Path(__file__).parents[2] / "docs" / "guide" / "client.md").read_text("utf-8")
-    (location,) = re.findall(r"^    location /quorate/ \{.*?^    \}", guide, re.DOTALL | re.MULTILINE)
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "client.md").read_text("utf-8")
+    (location,) = re.findall(r"^    location /quorate/ \{.*?^    \}", page, re.DOTALL | re.MULTILINE)
     (port,) = free_ports(1)
     upstream = f"upstream quorate {{ server {shared.url('a').removeprefix('http://')}; }}"
     with (

@@ -149,7 +149,7 @@ class SubmissionTable:
             raise RuntimeError(
                 f"the submission would never be delivered, because this transaction's `search_path` selects a table "
                 f"{self._name} that the relay does not read; keep only the table in the schema that a new connection "
-                "uses, and see `quorate docs guide/transactions#postgresql-schemas`"
+                "uses, and see `quorate docs reference/transactions#postgresql-schemas`"
             )
         self._checked_oid = oid
 
