@@ -150,6 +150,12 @@ nav:
   - Reference:
       - reference/python.md
       - reference/types.md
+      - reference/workflows.md
+      - reference/workflow-errors.md
+      - reference/workflow-deploys.md
+      - reference/workflow-messages.md
+      - reference/workflow-limits.md
+      - reference/testing.md
       - reference/cli.md
       - reference/http.md
       - reference/channel.md

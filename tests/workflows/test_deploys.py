@@ -17,7 +17,7 @@ import pytest
 
 from quorate.testing import Cluster
 
-GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "workflow-deploys.md"
+REFERENCE = Path(__file__).parents[2] / "docs" / "reference" / "workflow-deploys.md"
 SPACING_S = 10
 POINTS = 10
 HOUR = 3_600
@@ -330,6 +330,6 @@ def test_guarded_change_holds_no_workflow(change: Change, monkeypatch: pytest.Mo
         check_outcomes(cluster, tasks)
 
 
-def test_every_row_of_the_guide_has_a_case() -> None:
-    rows = re.findall(rf"^\| ([^|]+) \| ({'|'.join(Verdict)}) \|", GUIDE.read_text(), re.MULTILINE)
+def test_every_row_of_the_reference_has_a_case() -> None:
+    rows = re.findall(rf"^\| ([^|]+) \| ({'|'.join(Verdict)}) \|", REFERENCE.read_text(), re.MULTILINE)
     assert set(rows) == {(change.row, change.verdict) for change in CHANGES}
