@@ -1,4 +1,4 @@
-"""Tests of each row in the guide's table of code changes, with the deploy at every point of a workflow.
+"""Tests of each row in the reference's table of code changes, with the deploy at every point of a workflow.
 
 The workflows of a test start a few seconds apart, so that one deploy finds one in each step, wait and queue.
 """

@@ -1,6 +1,6 @@
 """Deliberate bugs that appear only if a fault interrupts a flush, a configuration change, an expiry or a keepalive.
 
-`docs/concepts/simulation.md` records how quickly the `raft` profile finds each one.
+Faults at random times rarely expose them, so the `raft` profile aims its faults at those operations.
 """
 
 from collections.abc import Callable
