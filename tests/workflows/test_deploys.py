@@ -17,7 +17,7 @@ import pytest
 
 from quorate.testing import Cluster
 
-REFERENCE = Path(__file__).parents[2] / "docs" / "reference" / "workflow-deploys.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "workflow-deploys.md"
 SPACING_S = 10
 POINTS = 10
 HOUR = 3_600
@@ -331,5 +331,5 @@ def test_guarded_change_holds_no_workflow(change: Change, monkeypatch: pytest.Mo
 
 
 def test_every_row_of_the_reference_has_a_case() -> None:
-    rows = re.findall(rf"^\| ([^|]+) \| ({'|'.join(Verdict)}) \|", REFERENCE.read_text(), re.MULTILINE)
+    rows = re.findall(rf"^\| ([^|]+) \| ({'|'.join(Verdict)}) \|", PAGE.read_text(), re.MULTILINE)
     assert set(rows) == {(change.row, change.verdict) for change in CHANGES}
