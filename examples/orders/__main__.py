@@ -13,7 +13,7 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TimeElapsedColumn
 
-from examples.orders.audit import CHECKS, Books, audit
+from examples.orders.audit import CHECKS, Books, audit, observe
 from examples.orders.deployment import deploy
 from examples.orders.explore import explore
 from examples.orders.partners import Partners
@@ -98,18 +98,24 @@ async def run_demo(directory: Path, partners: Partners, orders: list[Order]) -> 
 
 def print_verdict(books: Books, seconds: float) -> int:
     """Run the audit, print its result and return the exit code."""
-    if failures := audit(books):
+    failures, unconfirmed = audit(books)
+    console.print("\nObservations, which depend on the machine and its load:", *observe(books), sep="\n  ")
+    if unconfirmed:
+        reasons = (f"{name}: {reason}" for name, reason in unconfirmed.items())
+        console.print("This run could not confirm these checks:", *reasons, sep="\n  ", style="yellow")
+    if failures:
         console.print(f"\nThe audit FAILED {len(failures)} of {len(CHECKS)} checks.", style="bold red")
         for name, problems in failures.items():
             console.print(f"{name} ({len(problems):,}):", *problems[:3], sep="\n  ")
         return 1
     undone = sum(task.state == "failed" for task in books.tasks.values() if task.parent is None)
     repeated = sum(record.outcome == "repeated" for record in books.partners.records)
+    passed = f"{len(CHECKS) - len(unconfirmed)} of" if unconfirmed else "All"
     console.print("\nThe books balance. No order was lost, charged twice or left half done.", style="bold green")
     console.print(
         f"In {seconds:.0f} s, {len(books.partners.orders) - undone:,} orders were completed and {undone:,} undone. "
         f"{repeated:,} steps ran again without a second effect.\n"
-        f"All {len(CHECKS)} checks passed. To look around a running cluster, use `make explore`."
+        f"{passed} {len(CHECKS)} checks passed. To look around a running cluster, use `make explore`."
     )
     return 0
 

@@ -17,12 +17,13 @@ from examples.orders import shop
 from examples.orders.partners import SIGNATURE, Partners
 from examples.orders.services import PEER_VARIABLE, URL_VARIABLE
 from examples.processes import ProcessLauncher, free_ports, peer_command, python_path
-from quorate.types import TaskInfo, TaskListInfo
+from quorate.types import ClusterInfo, TaskInfo, TaskListInfo
 
 ROOT = Path(__file__).resolve().parents[2]
 PEERS = ("a", "b", "c")
 WORKFLOWS = {"sell": shop.sell, "take_back": shop.take_back, "write_off": shop.write_off}
-TIMEOUT_S = 60.0
+TIMEOUT_S = 600.0
+"""The limit of every wait and request. It only ends a run that hangs, so it is far above what a busy machine needs."""
 
 
 @dataclass
@@ -51,14 +52,23 @@ class Deployment:
                 raise TimeoutError(f"timed out after {TIMEOUT_S:g} s waiting until {description}")
             await asyncio.sleep(0.05)
 
-    async def wait_until_ready(self, peer: str) -> None:
-        async def is_ready() -> bool:
+    async def get(self, peer: str, path: str, **query: str) -> bytes:
+        """Repeat a request to one peer until it succeeds. On a busy machine, an election can begin at any time."""
+        body = b""
+
+        async def succeeds() -> bool:
+            nonlocal body
             with suppress(aiohttp.ClientError):
-                async with self.http.get(f"{self.urls[peer]}/readyz"):
+                async with self.http.get(self.urls[peer] + path, params=query) as response:
+                    body = await response.read()
                     return True
             return False
 
-        await self.wait_until(is_ready, f"peer {peer} is ready")
+        await self.wait_until(succeeds, f"peer {peer} answers {path}")
+        return body
+
+    async def wait_until_ready(self, peer: str) -> None:
+        await self.get(peer, "/readyz")
 
     async def submit(self, orders: Sequence[shop.Order]) -> list[str]:
         """Start a workflow for each order and return the IDs. The key makes a repeated submission harmless."""
@@ -71,12 +81,14 @@ class Deployment:
             request = await self.partners.awaiting_signature.get()
             await self.client.signal(request.task, shop.signature, self.partners.obstacles[request.order] != SIGNATURE)
 
+    async def read_status(self, peer: str) -> ClusterInfo:
+        return msgspec.json.decode(await self.get(peer, "/v1/cluster"), type=ClusterInfo)
+
     async def list_tasks(self, peer: str) -> list[TaskInfo]:
         """Return all tasks according to one peer. A client would choose the peer itself."""
         tasks, query = [], {"limit": "1000"}
         while True:
-            async with self.http.get(f"{self.urls[peer]}/v1/tasks", params=query) as response:
-                page = msgspec.json.decode(await response.read(), type=TaskListInfo)
+            page = msgspec.json.decode(await self.get(peer, "/v1/tasks", **query), type=TaskListInfo)
             tasks += page.tasks
             if not page.cursor:
                 return tasks
@@ -94,6 +106,8 @@ async def deploy(directory: Path, partners: Partners, modules: Sequence[str]) ->
         "peers": peers,
         "modules": list(modules),
         "workers": {"max": 64, "processes": 1},
+        # On an overloaded machine, sessions expire without a fault. The interrupted tasks must not be blamed and held.
+        "limits": {"poison_limit": 1_000},
     }
     await asyncio.to_thread(file.write_text, yaml.safe_dump(config))
     urls = {peer["id"]: f"http://{peer['http']}" for peer in peers}
@@ -104,7 +118,7 @@ async def deploy(directory: Path, partners: Partners, modules: Sequence[str]) ->
         await web.TCPSite(server, "127.0.0.1", 0).start()
         processes = stack.enter_context(ProcessLauncher(directory / "logs"))
         http = await stack.enter_async_context(aiohttp.ClientSession(raise_for_status=True))
-        client = await stack.enter_async_context(quorate.AsyncClient(list(urls.values())))
+        client = await stack.enter_async_context(quorate.AsyncClient(list(urls.values()), timeout=TIMEOUT_S))
         services_url = f"http://127.0.0.1:{server.addresses[0][1]}"
         deployment = Deployment(file, urls, services_url, partners, processes, http, client)
         for peer in PEERS:

@@ -1,12 +1,13 @@
 """Keep the cluster under a light load, with something to look at on every page of the dashboard."""
 
 import asyncio
+import json
 import time
 from collections.abc import Callable, Sequence
 
 import quorate
 from examples.orders import back_office, shop
-from examples.orders.deployment import PEERS, Deployment
+from examples.orders.deployment import PEERS, TIMEOUT_S, Deployment
 
 FIRST_BURST, ORDERS_PER_S = 60, 3
 OUTAGE_EVERY, OUTAGE_S = 360, 8
@@ -40,8 +41,7 @@ async def _create_conflict(deployment: Deployment) -> None:
     task = back_office.count_stock.options(key="count:A-12").request("A-12")
 
     async def has(path: str, field: str) -> bool:
-        async with deployment.http.get(deployment.urls[isolated] + path) as response:
-            return bool((await response.json()).get(field))
+        return bool(json.loads(await deployment.get(isolated, path)).get(field))
 
     for peer in majority:
         processes.freeze(peer)
@@ -52,7 +52,7 @@ async def _create_conflict(deployment: Deployment) -> None:
     processes.freeze(isolated)
     for peer in majority:
         processes.thaw(peer)
-    async with quorate.AsyncClient([deployment.urls[peer] for peer in majority]) as client:
+    async with quorate.AsyncClient([deployment.urls[peer] for peer in majority], timeout=TIMEOUT_S) as client:
         await client.run(task)
     processes.thaw(isolated)
     await deployment.wait_until_ready(isolated)

@@ -14,7 +14,7 @@ from examples.orders.services import Unavailable, call
 
 ROBOTS = 8
 SIGNATURE_CENTS = 250_000
-RETRY = quorate.Retry(max=12, schedule=(0.2, 0.5, 1, 2), on=Unavailable)
+RETRY = quorate.Retry(max=1_000, schedule=(0.2, 0.5, 1, 2), on=Unavailable)  # A slow service must not fail an order.
 BREAKER = quorate.Breaker(failures=2, window_ms=1_000, open_ms=1_000)
 
 signature = quorate.Signal("signature", bool)

@@ -35,7 +35,7 @@ def connect(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Connect:
 
 def check_books(partners: Partners) -> None:
     checks = (audit.payments_made_once, audit.stock_levels_match, audit.steps_ran_in_order)
-    assert audit.audit(audit.Books(partners), checks) == {}
+    assert audit.audit(audit.Books(partners), checks) == ({}, {})
 
 
 @pytest.mark.quorate(crash_everywhere=True)

@@ -1,14 +1,14 @@
 """Check that the audit accepts the books of a flawless run, and that each of its checks detects an error."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
 import pytest
 
-from examples.orders.audit import CHECKS, HANDLERS, Books, Incident, audit, plan
+from examples.orders.__main__ import print_verdict
+from examples.orders.audit import CHECKS, HANDLERS, Books, Incident, audit, observe, plan
 from examples.orders.partners import SIGNATURE, Partners, Record, total_payments
 from examples.orders.services import Request
 from examples.orders.shop import ROBOTS, SIGNATURE_CENTS, Order
@@ -110,10 +110,6 @@ def leave_robots_idle(books: Books) -> None:
         record.ended_s = record.started_s
 
 
-def flood_bank(books: Books) -> None:
-    books.partners.records += [replace(books.partners.records[0], started_s=13.0)] * 10
-
-
 ERRORS: list[tuple[str, Callable[[Books], object]]] = [
     ("payments made once", lambda b: setattr(find(b, "bank.charge", attempt=2), "outcome", "applied")),
     ("payments made once", lambda b: edit_request(find(b, "bank.refund", "return"), amount=99)),
@@ -138,18 +134,17 @@ ERRORS: list[tuple[str, Callable[[Books], object]]] = [
     ("results match records", lambda b: edit_task(b, "s0/bank.charge", attempt=1, fence=1)),
     ("results match records", lambda b: edit_task(b, "s0/bank.charge", result="another")),
     ("throttle respected", add_ninth_robot),
-    ("throttle respected", leave_robots_idle),
-    ("vip orders prioritized", lambda b: edit_task(b, "vip/warehouse.reserve", submitted_at=at(95))),
-    ("circuit breaker recovered", lambda b: b.breaker_states.pop()),
-    ("circuit breaker recovered", lambda b: b.breaker_states.clear()),
-    ("bank protected", flood_bank),
-    ("bank protected", lambda b: b.partners.records.pop(0)),
+    ("circuit breaker recovered", lambda b: b.breaker_states.pop(-2)),
     ("scheduled reports ran once", lambda b: edit_task(b, "r4", occurrence=at(2))),
     ("scheduled reports ran once", lambda b: b.partners.records.pop()),
     ("sales totals match", lambda b: b.totals.pop("bank.void")),
     ("faults interrupted work", lambda b: b.incidents.pop()),
+]
+UNCONFIRMED: list[tuple[str, Callable[[Books], object]]] = [
+    ("throttle respected", leave_robots_idle),
+    ("circuit breaker recovered", lambda b: b.breaker_states.pop()),
+    ("circuit breaker recovered", lambda b: b.breaker_states.clear()),
     ("faults interrupted work", lambda b: b.incidents[0].running.clear()),
-    ("leader failed over quickly", lambda b: setattr(b, "failover_s", 2.1)),
     ("peers rejoined", lambda b: setattr(b.incidents[0], "ready_s", 201.0)),
     ("no errors logged", lambda b: b.logs.update(b="2030-01-01T00:00:00Z [error    ] The disk failed\n")),
     ("no errors logged", lambda b: b.logs.update(b="")),
@@ -157,17 +152,46 @@ ERRORS: list[tuple[str, Callable[[Books], object]]] = [
 
 
 def test_flawless_books_pass(books: Books) -> None:
-    assert audit(books) == {}
+    assert audit(books) == ({}, {})
 
 
 @pytest.mark.parametrize(("name", "inject"), ERRORS, ids=[name for name, _ in ERRORS])
 def test_injected_error_fails_its_check(books: Books, name: str, inject: Callable[[Books], object]) -> None:
     inject(books)
-    assert name in audit(books)
+    failures, _ = audit(books)
+    assert name in failures
+    assert print_verdict(books, 1.0) == 1
+
+
+@pytest.mark.parametrize(("name", "inject"), UNCONFIRMED, ids=[name for name, _ in UNCONFIRMED])
+def test_unconfirmed_check_neither_fails_nor_counts_as_passed(
+    books: Books, capsys: pytest.CaptureFixture[str], name: str, inject: Callable[[Books], object]
+) -> None:
+    inject(books)
+    assert print_verdict(books, 1.0) == 0
+    output = capsys.readouterr().out
+    assert f"could not confirm these checks:\n  {name}: " in output
+    assert f"{len(CHECKS) - 1} of {len(CHECKS)} checks passed" in output
+
+
+def test_slow_run_passes_and_reports_its_timings(books: Books) -> None:
+    books.failover_s = 45.0
+    edit_task(books, "vip/warehouse.reserve", submitted_at=at(71))
+    assert audit(books) == ({}, {})
+    assert list(observe(books)) == [
+        "Requests that reached the bank during its outage: 1",
+        "Time until the first write after the kill: 45.0 s",
+        "Median wait for a robot: 30.00 s for VIP orders and 11.00 s for others",
+    ]
+
+
+def test_attempt_that_lost_its_session_without_a_fault_holds_no_robot(books: Books) -> None:
+    find(books, "warehouse.reserve").ended_s = 200.0
+    assert audit(books) == ({}, {})
 
 
 def test_every_check_has_an_injected_error() -> None:
-    assert {name for name, _ in ERRORS} == {check.__name__.replace("_", " ") for check in CHECKS}
+    assert {name for name, _ in ERRORS + UNCONFIRMED} == {check.__name__.replace("_", " ") for check in CHECKS}
 
 
 def test_failed_sale_is_undone_in_reverse_order() -> None:

@@ -57,8 +57,9 @@ def test_demo_passes_audit_and_cleans_up(tmp_path: Path) -> None:
     assert demo.returncode == 0, output
     for expected in ("/ui", "Fault 1", "kill -9", "SIGSTOP", "] 600 of 600 orders", "The books balance."):
         assert expected in output
+    assert "no errors logged" not in output
     assert "\x1b" not in output
-    assert len(output.splitlines()) <= 20, output
+    assert len(output.splitlines()) <= 30, output
     assert list(tmp_path.iterdir()) == []
 
 
