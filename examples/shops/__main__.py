@@ -7,22 +7,25 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import quorate
 from examples.processes import ProcessLauncher
 from examples.shops.application import Shop
 from examples.shops.checks import Evidence, ShopEvidence, check
-from examples.shops.deployment import Deployment
+from examples.shops.deployment import TIMEOUT_S, Deployment
 from examples.shops.network import Wan
 from quorate.guards import FenceRejectedError
+
+T = TypeVar("T")
 
 SHOPS = ("north", "south")
 TILLS = 2
 """The number of threads in each shop that compete for the lock on its ledger."""
 ORDERS_PER_STEP = 20
 """The number of orders that each shop takes in each step of the scenario."""
-TIMEOUT_S = 90.0
 
 
 def run(directory: Path) -> Evidence:
@@ -34,7 +37,7 @@ def run(directory: Path) -> Evidence:
         peers = {peer: stack.enter_context(cluster.peer_client(peer)) for peer in cluster.http_ports}
         for peer in peers:
             cluster.start(peer)
-        if not wait_until(lambda: all(map(cluster.is_ready, peers))):
+        if not all(wait_until(partial(cluster.is_ready, peer)) for peer in peers):
             raise TimeoutError(f"the peers did not become ready; see their logs in {directory / 'logs'}")
         clients = {site: stack.enter_context(cluster.site_client(site)) for site in ("office", *SHOPS)}
         office = clients["office"]
@@ -45,7 +48,9 @@ def run(directory: Path) -> Evidence:
         wan.cut()
         before_kill = take_orders(shops, "cut")
 
-        leader = str(clients["north"].cluster().leader)
+        leader = wait_until(lambda: clients["north"].cluster().leader)  # A busy machine can cause an election.
+        if leader is None:
+            raise TimeoutError(f"north has no leader; see its logs in {directory / 'logs'}")
         print(f"Killing {leader}, the leader of north, with SIGKILL.")
         processes.kill(leader)
         after_kill = take_orders(shops, "killed")
@@ -115,14 +120,15 @@ def rejects_stale_token(shop: Shop) -> bool:
     return False
 
 
-def wait_until(condition: Callable[[], bool]) -> bool:
+def wait_until(condition: Callable[[], T]) -> T | None:
+    """Return the first true value of a condition, or None if the time runs out."""
     deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
         with suppress(quorate.QuorateError):  # A peer is still starting.
-            if condition():
-                return True
+            if result := condition():
+                return result
         time.sleep(0.25)
-    return False
+    return None
 
 
 def main() -> int:

@@ -29,8 +29,9 @@ class Shop:
 
     def take_order(self, order: str) -> None:
         """Record an order locally and send it to the head office. This works while the head office is unreachable."""
-        # The lock is in the shop's namespace, so the shop's own shard grants it.
-        with self._client.lock("ledger", namespace=self.name) as grant:
+        # The lock is in the shop's namespace, so the shop's own shard grants it. The long TTL keeps a till on a
+        # busy machine from losing the lock, but the other tills would wait that long for one that has crashed.
+        with self._client.lock("ledger", ttl=120, namespace=self.name) as grant:
             self.record(order, grant.fence)
         # If the head office is unreachable, a local peer stores the task on disk and delivers it later. The key
         # prevents a duplicate if the client has to repeat the request on another peer.

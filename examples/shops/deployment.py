@@ -14,6 +14,8 @@ from examples.processes import ProcessLauncher, free_ports, peer_command, python
 from examples.shops.network import LAN_HOST, WAN_HOST
 
 EXAMPLE = Path(__file__).resolve().parent
+TIMEOUT_S = 600.0
+"""The limit of every wait and request. It only ends a run that hangs, so it is far above what a busy machine needs."""
 
 
 class Deployment:
@@ -45,8 +47,8 @@ class Deployment:
     def site_client(self, shard: str) -> quorate.Client:
         """Return a client that reaches the peers of one site over that site's local network."""
         ports = [self.http_ports[peer["id"]] for peer in self._peers if peer["shard"] == shard]
-        return quorate.Client([f"{LAN_HOST}:{port}" for port in ports])
+        return quorate.Client([f"{LAN_HOST}:{port}" for port in ports], timeout=TIMEOUT_S)
 
     def peer_client(self, peer: str) -> quorate.Client:
-        """Return a client that uses only one peer."""
+        """Return a client that uses only one peer. Its timeouts are short, because the caller polls."""
         return quorate.Client([f"{LAN_HOST}:{self.http_ports[peer]}"], timeout=5, connect_timeout=1)
