@@ -71,7 +71,7 @@ bench-rivals: $(RIVALS)/.installed ## compare Quorate with Celery, Dramatiq and 
 # The rivals run from this environment. It is separate because Celery's pins conflict with the development tools.
 $(RIVALS)/.installed: .venv/.installed bench/rivals/requirements.txt
 	@$(BIN)/python -m venv --clear $(RIVALS)
-	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --constraint .ci/constraints.txt --editable .
+	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --use-pep517 --constraint .ci/constraints.txt --editable .
 	@$(RIVALS)/bin/python -m pip install --quiet --disable-pip-version-check --requirement bench/rivals/requirements.txt
 	@touch $@
 
