@@ -246,7 +246,9 @@ class OutboundConnection(asyncio.Protocol):
             self.handshake_done.set_result(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        closed = "the connection was closed by the remote peer; check its log and its clock"
+        closed = "the connection was closed by the remote peer"
+        if not self.handshake_done.done():  # It may have rejected the certificate. Later, a close is a normal shutdown.
+            closed += "; check its log and its clock"
         self._mark_closed(closed if exc is None else f"{type(exc).__name__}: {exc}")
 
     def abort(self, reason: str | WireError = "this peer aborted the connection") -> None:

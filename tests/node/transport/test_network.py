@@ -63,6 +63,28 @@ async def test_reconnects_after_peer_restart(ports: dict[str, int]) -> None:
     assert a.events[:3] == ["+b", "-b", "+b"]
 
 
+async def test_clean_shutdown_is_logged_without_advice(ports: dict[str, int]) -> None:
+    a = TransportHarness("a", ports)
+    b = TransportHarness("b", ports)
+    with capture_logs() as logs:
+        async with running(a):
+            async with running(b):
+                await wait_until(lambda: a.sends_to("b"))
+            await wait_until(lambda: "-b" in a.events)
+    reasons = [entry["reason"] for entry in logs if entry["event"] == "transport.disconnected" and entry["peer"] == "b"]
+    assert reasons == ["the connection was closed by the remote peer"]
+
+
+async def test_close_during_the_handshake_is_logged_with_advice(ports: dict[str, int]) -> None:
+    async def close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            await reader.read(65_536)
+
+    with capture_logs() as logs:
+        async with await asyncio.start_server(close, "127.0.0.1", ports["b"]), running(TransportHarness("a", ports)):
+            await wait_until(lambda: any("check its log and its clock" in entry.get("reason", "") for entry in logs))
+
+
 async def test_close_drains_queued_frames(ports: dict[str, int]) -> None:
     a, b = TransportHarness("a", ports), TransportHarness("b", ports)
     async with running(b):
