@@ -37,6 +37,12 @@ def test_tables_call_a_suspended_workflow_waiting_and_omit_its_attempts(run: Run
         assert {"waiting", "blocked", "attempt"} & set(run(command, task)[1].split()) == {"waiting"}
 
 
+def test_timeout_of_a_workflow_is_shown_as_that_of_its_steps(run: Run) -> None:
+    for handle, name in ((parent.submit(), "step_timeout"), (plain.submit(), "timeout")):
+        lines = run("show", handle.id)[1].splitlines()
+        assert [line.split() for line in lines if "timeout" in line] == [[name, "300.0"]]
+
+
 def test_signal_command_rejects_a_wrong_type_and_warns_about_an_unknown_name(run: Run) -> None:
     handle = child.submit()
     code, _, errors = run("signal", handle.id, "approval", "True")

@@ -97,6 +97,8 @@ def _print_task(connection: CliConnection, info: TaskInfo, progress: ProgressInf
         defaults = to_dict(TaskInfo(id="", state=info.state)) | {"state": None}
         fields = {name: value for name, value in fields.items() if value != defaults.get(name)}
         fields = to_task_row(fields)
+        if info.workflow:  # Its timeout limits each step, but not the waits between them.
+            fields = {"step_timeout" if name == "timeout" else name: value for name, value in fields.items()}
         fields.pop("has_recorded_arguments", None)  # It is true for every child of a workflow.
         fields.pop("warnings", None)
         fields["dropped_signals"] = fields.get("dropped_signals") or None

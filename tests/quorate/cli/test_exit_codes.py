@@ -322,8 +322,14 @@ def test_inspection_commands_print_task_and_cluster_details(run: Run) -> None:
     assert "it is running" in run("task", "why", task).out
     assert json.loads(run("task", "cancel", task, "--reason", "no", "-o", "json").out)["reason"] == "no"
     assert "cancelled" in run("task", "list").out
-    assert "a" in run("status").out
     assert len(run("member", "list").out.splitlines()) == 4
+
+
+def test_status_lists_the_peers(run: Run) -> None:
+    header, *rows = run("status").out.partition("\n\n")[2].splitlines()
+    assert header.split()[:4] == ["ID", "ROLE", "CONNECTED", "STATE"]
+    listed = [peer["id"] for peer in json.loads(run("status", "-o", "json").out)["peers"]]
+    assert [row.split()[0] for row in rows] == listed == ["a", "b", "c"]
 
 
 def test_output_strips_terminal_escapes(run: Run) -> None:
