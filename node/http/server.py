@@ -269,7 +269,7 @@ class HttpServer:
         name = UNMATCHED_OPERATION
         try:
             connection.check_head(raw.raw_headers)
-            if raw.raw_path.startswith(("/ui/", "/ui?")) or raw.raw_path == "/ui":
+            if raw.raw_path.startswith(("/ui/", "/ui?", "/?")) or raw.raw_path in ("/ui", "/"):
                 name = DASHBOARD_OPERATION
                 response = await self._handle_dashboard(raw)
             else:

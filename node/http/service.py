@@ -29,6 +29,7 @@ from quorate.node.http.shards.sharding import Sharding
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration, Signature
+from quorate.scheduling.model.failures import has_failed_for_caller
 from quorate.scheduling.model.task import Retry, State, Task, TaskId
 
 STACK_WAIT_S = 1.0
@@ -184,6 +185,7 @@ class HttpService:
         if task.state is State.FAILED:
             advice = advise_retry(self.peer.replica, task, request.caller)
             info.failed_workflow = advice.failed_workflow or OMITTED
+            info.has_failed_for_caller = has_failed_for_caller(task) or OMITTED
             if info.workflow and advice.effect:
                 info.workflow.retry_effect, info.workflow.retry_needs = advice.effect
         if not has_args:

@@ -604,6 +604,8 @@ class TaskInfo(msgspec.Struct):
         warnings: Possible mistakes in the request that this object answers, such as a signal with an unknown name.
         failed_workflow: For a failed call, the ID of the outermost workflow that has failed with it. Retry that
             workflow instead of the call.
+        has_failed_for_caller: Whether the task is a call whose error its workflow has received. Such a call cannot be
+            retried alone.
     """
 
     id: str
@@ -660,6 +662,7 @@ class TaskInfo(msgspec.Struct):
     cause: FailedCallInfo | None = None
     warnings: tuple[str, ...] = ()
     failed_workflow: str | None = None
+    has_failed_for_caller: bool = False
 
     @property
     def has_ended(self) -> bool:

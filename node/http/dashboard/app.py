@@ -30,7 +30,7 @@ from quorate.node.http.authentication import Authenticator
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.cross_shard.status import fetch_status
 from quorate.node.http.dashboard.api_client import ApiClient, Dispatch
-from quorate.node.http.dashboard.page import HANDLERS, HOME, MENU, PageRequest, Redirect, View, safe_page_url
+from quorate.node.http.dashboard.page import HANDLERS, HOME, LONE_MENU, MENU, PageRequest, Redirect, View, safe_page_url
 from quorate.node.http.dashboard.rendering import render
 from quorate.node.http.service import HttpService
 from quorate.node.security.authorization import identify
@@ -123,7 +123,7 @@ REFRESH_HEADER: Final = "Quorate-Refresh"
 
 
 class Dashboard:
-    """Handles all requests for `/ui` and the paths below it."""
+    """Handles all requests for `/ui` and the paths below it, and redirects the root URL."""
 
     def __init__(self, service: HttpService, authenticator: Authenticator, dispatch: Dispatch) -> None:
         self._service = service
@@ -151,7 +151,7 @@ class Dashboard:
             self._authenticator.check_origin(raw.headers)
         name = raw.rel_url.raw_path.removeprefix("/ui")
         if name in ("", "/"):
-            return self._redirect(raw, Redirect(HOME if name else f"ui/{HOME}"))
+            return self._redirect(raw, Redirect(HOME if raw.path == "/ui/" else f"ui/{HOME}"))
         name = name.removeprefix("/")
         if name in self._static:
             headers = {**HEADERS, "Cache-Control": "max-age=86400"}
@@ -287,7 +287,7 @@ class Dashboard:
             "logged_in": False,
             **frame,
             "csrf": csrf,
-            "menu": MENU,
+            "menu": LONE_MENU if self._service.settings.is_lone else MENU,
             "merged_pages": MERGED_PAGES,
             "notice": notice[1:],
             "notice_failed": notice.startswith("!"),

@@ -185,3 +185,5 @@ MENU: Final = {
     ],
 }
 """The entries by section, in display order."""
+LONE_MENU: Final = {**MENU, "Operations": []}
+"""The menu of a lone peer, which has no other peers and no partitions to reconcile."""

@@ -204,3 +204,9 @@ async def test_login_pages_cannot_take_all_rendering_capacity(secured: Site, mon
         unblocked.set()
     await asyncio.gather(*flood)
     assert sorted(page.status for page in await asyncio.gather(*pages)) == [200, 429]
+
+
+@pytest.mark.parametrize("path", ["/", "/?from=terminal", "/ui", "/ui/"])
+async def test_root_url_leads_to_the_overview(open_site: OpenSite, path: str) -> None:
+    page = await Visitor(await open_site()).get(path)
+    assert (page.status, page.url) == (200, "/ui/overview")

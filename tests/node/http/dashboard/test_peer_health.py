@@ -1,9 +1,10 @@
-"""Tests of how the dashboard presents a peer whose connection is open but which does not respond."""
+"""Tests of how the dashboard presents a lone peer, and a peer that is connected but does not respond."""
 
 import msgspec
 import pytest
 
-from tests.node.http.conftest import Site
+from quorate.node.http.settings import HttpSettings
+from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.dashboard.visitor import Visitor
 
 
@@ -34,3 +35,11 @@ async def test_no_peer_is_shown_as_serving_without_a_quorum(site: Site, monkeypa
     page = await Visitor(site).get("cluster")
     assert "last known state" in page.text
     assert not {"online", "serving", "Drain"} & set(page.text.split())
+
+
+@pytest.mark.parametrize("is_lone", [True, False])
+async def test_menu_of_a_lone_peer_omits_the_pages_about_other_peers(open_site: OpenSite, is_lone: bool) -> None:
+    page = await Visitor(await open_site(HttpSettings(is_lone=is_lone))).get("overview")
+    menu = page.html.partition("<nav")[2].partition("</nav>")[0]
+    assert [label in menu for label in ("Operations", "Cluster", "Reconciliation")] == [not is_lone] * 3
+    assert "Locks and barriers" in menu

@@ -2,12 +2,14 @@
 
 import pytest
 
+from quorate.consensus.protocol.commands import AppendJournal, StageTasks
 from quorate.node.http.settings import HttpSettings
-from quorate.scheduling.model.task import State
+from quorate.scheduling.model.journal import Called, WorkflowStatus
+from quorate.scheduling.model.task import NewTask, State
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.dashboard.visitor import Visitor
 from tests.node.http.tasks.test_retries import COMPENSATED, REPORTED, SAFE, fail_workflow, interrupt_cleanup, state_of
-from tests.node.http.tasks.test_workflows import declare
+from tests.node.http.tasks.test_workflows import FLOW, declare
 
 REPORTED_EFFECT = "continue at <code>ship</code>, although <code>set_status</code> ran after the error"
 
@@ -34,6 +36,18 @@ async def test_page_of_a_workflow_offers_the_retry_that_it_needs(site: Site) -> 
         await visitor.press(page, button)
         assert state_of(site, task) is State.READY
         assert "was already retried" in (await visitor.press(page, button)).text
+
+
+async def test_call_whose_error_a_running_workflow_has_received_offers_no_retry(site: Site) -> None:
+    workflow = site.peer.put(handler=FLOW)
+    call = NewTask(site.peer.new_id(), "shop.charge", b"{}")
+    records = (Called(call.id, "task", call.handler),)
+    fence = site.peer.start(workflow)
+    site.peer._apply(AppendJournal(workflow, fence, 1, WorkflowStatus(1), records, StageTasks((call,))))
+    for task, can_retry in ((call.id, False), (site.peer.put(), True)):
+        site.peer.fail(task)
+        assert ('value="retry' in (await Visitor(site).get(f"task?id={task}")).html) == can_retry
+        assert ((await site.post(f"/v1/tasks/{task}/retry", {}))[0] == 200) == can_retry
 
 
 async def test_bulk_retry_leaves_the_workflows_that_need_a_choice(site: Site) -> None:
