@@ -285,7 +285,7 @@ def circuit_breaker_recovered(books: Books) -> Findings:
     if not set(pairwise(states)) <= BREAKER_TRANSITIONS:
         yield f"the breaker went through the states {states}"
     elif "closed" not in states:
-        yield Unconfirmed("too few payments were made during or after the outage to open and close the breaker")
+        yield Unconfirmed("the breaker did not open and close during the first quarter of the orders")
 
 
 @check
