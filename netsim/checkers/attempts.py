@@ -31,8 +31,6 @@ LOST = ("requeued", "quarantined")
 
 
 class IncreasingFences(TaskEventChecker):
-    name = "increasing_fences"
-
     _highest: int = 0
     _submissions: Counter[TaskId] = field(default_factory=Counter)
     _generations: dict[int, int] = {}
@@ -70,8 +68,6 @@ class IncreasingFences(TaskEventChecker):
 
 
 class IncreasingAttempts(TaskEventChecker):
-    name = "increasing_attempts"
-
     _highest: dict[tuple[TaskId, int], int] = {}
     """By task ID and submission number, because an outbox can submit an ID again after its task was purged."""
 
@@ -85,7 +81,6 @@ class IncreasingAttempts(TaskEventChecker):
 
 
 class OneHolder(Checker):
-    name = "one_holder"
     trigger = CheckTrigger.EVENTS
 
     _open: set[SessionKey] = set()
@@ -136,8 +131,6 @@ class OneHolder(Checker):
 
 
 class UnstartedNotCounted(TaskEventChecker):
-    name = "unstarted_not_counted"
-
     _returned: dict[TaskId, int] = {}
     """The number of each task's latest attempt, if its peer had no worker for it."""
 
@@ -149,8 +142,6 @@ class UnstartedNotCounted(TaskEventChecker):
 
 
 class WithdrawnNeverStarted(TaskEventChecker):
-    name = "withdrawn_never_started"
-
     _withdrawn: set[int] = set()
     _started: dict[int, StartedAttempt] = {}
 
@@ -178,8 +169,6 @@ class RetriesEnforced(TaskEventChecker):
     - A task is not quarantined as a poison task until `poison_limit` of its attempts have been lost to peer failures.
     - A task has the reason `retrying` only while it is scheduled.
     """
-
-    name = "retries_enforced"
 
     may_fail_early = False
 
@@ -234,6 +223,7 @@ class RetriesEnforced(TaskEventChecker):
 class RetriesBounded(RetriesEnforced):
     """The same checks for an application, whose handlers can raise `Fail` to skip their remaining retries."""
 
+    name = RetriesEnforced.name
     may_fail_early = True
 
 
@@ -247,8 +237,6 @@ class CheckpointResumes(LedgerChecker):
     latest valid checkpoint that existed when the task was assigned to its peer. If one log entry both saves a
     checkpoint and assigns the task, either that checkpoint or the previous one is accepted.
     """
-
-    name = "checkpoint_resumes"
 
     _fences: dict[TaskId, int] = {}
     """The fencing token of each running attempt."""
@@ -321,8 +309,6 @@ class FailureHandledOnce(LedgerChecker):
     - The task never succeeds once its failure handler has started.
     - The stored result of the failure handler is the one that it actually returned.
     """
-
-    name = "failure_handled_once"
 
     _failing: set[TaskId] = set()
 

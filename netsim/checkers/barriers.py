@@ -24,7 +24,6 @@ class AtomicBarriers(EventChecker):
     - No party leaves a double barrier while another party of its generation still considers itself inside.
     """
 
-    name = "atomic_barriers"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     _ended: dict[int, str] = {}
@@ -118,8 +117,6 @@ class VoteOutcome(LedgerChecker):
     - All voters receive the same outcome, which matches the event log.
     """
 
-    name = "vote_outcome"
-
     _votes: dict[str, _VoteModel] = {}
 
     def read(self, entry: LedgerEntry) -> None:
@@ -156,8 +153,6 @@ class IdempotentIncrements(Checker):
     Invariant: n distinct increments of a counter return exactly the values 1 to n.
     """
 
-    name = "idempotent_increments"
-
     def end(self) -> None:
         returned: dict[str, list[int]] = {}
         for increment in self.record.coordination.increments:
@@ -182,8 +177,6 @@ class WaitersServed(Checker):
     Simulated clients hold locks briefly, and none crashes after the faults end. Every waiter must therefore be served
     or rejected before the run ends. This detects lost wake-ups and locks that a crashed holder never releases.
     """
-
-    name = "waiters_served"
 
     def outstanding(self) -> str:
         for acquisition in self.record.coordination.acquisitions.values():

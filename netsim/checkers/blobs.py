@@ -33,7 +33,6 @@ class BlobsDurable(Checker):
     - No attempt fails because a value was lost or could not be stored.
     """
 
-    name = "blobs_durable"
     trigger = CheckTrigger.STATE_CHANGE
 
     _task_blobs: dict[TaskId, list[BlobId]] = {}
@@ -92,8 +91,6 @@ class BlobsSettle(TaskEventChecker):
     - Every copy is intact, even if nothing has read it, and no damaged copy remains.
     - A blob that only purged tasks used is no longer registered, unless it was uploaded again.
     """
-
-    name = "blobs_settle"
 
     _task_blobs: dict[TaskId, list[BlobId]] = {}
 

@@ -25,8 +25,6 @@ class DependencyOrder(TaskEventChecker):
     already unblocked.
     """
 
-    name = "dependency_order"
-
     _submitted: set[TaskId] = set()
     """The IDs of all submitted tasks.
 
@@ -86,7 +84,6 @@ class ClaimedInTime(Checker):
     is in contact with a working leader, is caught up, and has a valid session and a free slot.
     """
 
-    name = "claimed_in_time"
     trigger = CheckTrigger.PERIODIC
 
     _checked_at: dict[str, float] = {}
@@ -204,8 +201,6 @@ class PriorityOrder(LedgerChecker):
     for, so the first limit applies only after `PROMOTION_AGE_MS` in a run with faults.
     """
 
-    name = "priority_order"
-
     _queues: dict[tuple[str, str, str], _QueueModel] = field(default_factory=lambda: defaultdict(_QueueModel))
     _asleep: set[TaskId] = set()
     """The workflows that were suspended with a timer, and have not started since."""
@@ -272,8 +267,6 @@ class WorkflowOrder(TaskEventChecker):
     - While a plain task waits, at most `MAX_SKIPPED_GRANTS` workflows and children start in a row.
     """
 
-    name = "workflow_order"
-
     _priorities: dict[TaskId, int] = {}
     """The priority of each workflow that has started."""
     _backlogs: dict[tuple[str, str, int], _BacklogModel] = field(default_factory=lambda: defaultdict(_BacklogModel))
@@ -323,8 +316,6 @@ class NoStarvation(LedgerChecker):
     In runs with faults, the limit may be exceeded briefly. The scheduler reserves each task for its preferred peers for
     a short time, so the task has to wait if those peers are down.
     """
-
-    name = "no_starvation"
 
     _since: dict[str, float] = {}
     """For each waiting namespace, the time at which another namespace's task first started ahead of its own."""

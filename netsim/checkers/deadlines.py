@@ -26,8 +26,6 @@ TOTAL_TIMEOUT = "TotalTimeout"
 
 
 class DeadlinesEnforced(LedgerChecker):
-    name = "deadlines_enforced"
-
     _deadlines: list[tuple[int, TaskId]] = []
     _totals: list[tuple[int, TaskId]] = []
     _due: dict[TaskId, int] = {}
@@ -109,8 +107,6 @@ class DeadlinesEnforced(LedgerChecker):
 
 
 class ExpiryEnforced(LedgerChecker):
-    name = "expiry_enforced"
-
     _limits: dict[TaskId, tuple[bool, int]] = {}
     """For each task that can still expire, whether its limit is relative, and when it ends."""
     _timers: dict[bool, list[tuple[int, TaskId]]] = field(default_factory=lambda: {True: [], False: []})

@@ -34,7 +34,6 @@ def _acknowledged_index(message: AppendEntriesReply | SnapshotReply) -> int:
 class DurableClaims(MessageChecker):
     """A flushed index, an acknowledgement and a vote describe what is on the disk."""
 
-    name = "durable_claims"
     trigger = CheckTrigger.STEP
 
     def step(self, host: SimHost) -> None:
@@ -75,7 +74,6 @@ class DurableClaims(MessageChecker):
 class EarnedQuorums(MessageChecker):
     """A leader counts only votes and acknowledgements of its own term, and commits only entries of that term."""
 
-    name = "earned_quorums"
     trigger = CheckTrigger.STEP
 
     _acknowledged: dict[tuple[str, str, int], int] = {}
@@ -131,7 +129,6 @@ SAVE_COMMIT_S = 0.2
 class HungDiskNoticed(Checker):
     """A peer whose flush hangs is not ready, and does not lead if a healthy majority could take over."""
 
-    name = "hung_disk_noticed"
     trigger = CheckTrigger.PERIODIC
 
     _stepped_at: dict[str, float] = {}
@@ -184,7 +181,6 @@ class _SeenCommit(NamedTuple):
 class CommitsRemembered(Checker):
     """A restarted peer knows without a leader what it had committed before its disk last fell idle."""
 
-    name = "commits_remembered"
     trigger = CheckTrigger.PERIODIC
 
     _seen: dict[str, _SeenCommit] = {}
@@ -210,7 +206,6 @@ class CommitsRemembered(Checker):
 
 
 class RollbacksDetected(Checker):
-    name = "rollbacks_detected"
     trigger = CheckTrigger.PERIODIC
 
     def step(self, host: SimHost) -> None:
@@ -226,8 +221,6 @@ class RollbacksDetected(Checker):
 
 
 class ClonesRejected(Checker):
-    name = "clones_rejected"
-
     def end(self) -> None:
         for admission in self.world.admitted_clones:
             raise self.violation(admission)

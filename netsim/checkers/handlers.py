@@ -41,7 +41,6 @@ class ObservedGrant(NamedTuple):
 
 
 class ValidStart(Checker):
-    name = "valid_start"
     trigger = CheckTrigger.STATE_CHANGE
 
     _grants: dict[int, ObservedGrant] = {}
@@ -142,7 +141,6 @@ class ValidStart(Checker):
 
 
 class SuspectsIsolated(TaskEventChecker):
-    name = "suspects_isolated"
     trigger = CheckTrigger.STATE_CHANGE
 
     _losses: dict[TaskId, int] = {}
@@ -177,7 +175,6 @@ class SuspectsIsolated(TaskEventChecker):
 
 
 class HandlersStopped(Checker):
-    name = "handlers_stopped"
     trigger = CheckTrigger.STATE_CHANGE
 
     def step(self, host: SimHost) -> None:
@@ -195,7 +192,6 @@ class HandlersStopped(Checker):
 
 
 class NoOverlap(Checker):
-    name = "no_overlap"
     trigger = CheckTrigger.STATE_CHANGE
 
     _claims: dict[int, TaskEvent] = {}
@@ -235,7 +231,6 @@ class NoOverlap(Checker):
 
 
 class HandlersWarned(Checker):
-    name = "handlers_warned"
     trigger = CheckTrigger.PERIODIC
 
     _valid_sessions: dict[str, tuple[int, int]] = {}

@@ -34,8 +34,6 @@ TOLERANCE_S = 0.5
 
 
 class OutboxDelivered(Checker):
-    name = "outbox_delivered"
-
     def outstanding(self) -> str:
         for host in self.world.live():
             if host.live_peer.outbox.waiting:
@@ -76,7 +74,6 @@ class OutboxDelivered(Checker):
 
 
 class IslandRunsOnce(Checker):
-    name = "island_runs_once"
     trigger = CheckTrigger.PERIODIC
 
     _started: dict[str, set[tuple[int, str]]] = {}
@@ -122,7 +119,6 @@ class IslandRunsOnce(Checker):
 
 
 class PartitionDetected(Checker):
-    name = "partition_detected"
     trigger = CheckTrigger.PERIODIC
 
     _quorum_reachable_at: dict[str, float] = {}
@@ -162,8 +158,6 @@ class OfflineResultsAccounted(LedgerChecker):
     - A conflict with the `compensate` policy is compensated and recorded as such.
     - After all faults have ended, only conflicts that need an operator's intervention remain open.
     """
-
-    name = "offline_results_accounted"
 
     _uploaded: dict[ResultKey, OfflineResult] = {}
     _accepted: Counter[ResultKey] = field(default_factory=Counter)

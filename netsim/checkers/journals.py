@@ -72,8 +72,6 @@ def _as_written(event: JournalEvent) -> JournalEvent:
 
 
 class JournalsFenced(LedgerChecker):
-    name = "journals_fenced"
-
     _running: dict[TaskId, int] = {}
     _current: dict[tuple[TaskId, JournalEvent], set[tuple[int, int]]] = {}
     """For each record, the fencing tokens and numbers of the writes that had it before their attempt was revoked."""
@@ -105,7 +103,6 @@ class JournalsFenced(LedgerChecker):
 
 
 class JournalsConsistent(Checker):
-    name = "journals_consistent"
     trigger = CheckTrigger.STATE_CHANGE
 
     def step(self, _host: SimHost) -> None:
@@ -148,8 +145,6 @@ def _find_problems(journal: list[JournalEvent]) -> Iterator[str]:
 
 
 class CancellationsDelivered(TaskEventChecker):
-    name = "cancellations_delivered"
-
     _cancelling: set[TaskId] = set()
     _unfinished: set[TaskId] = set()
 
@@ -180,8 +175,6 @@ class CancellationsDelivered(TaskEventChecker):
 
 
 class OutcomesWaitForCleanup(EventChecker):
-    name = "outcomes_wait_for_cleanup"
-
     _children: dict[TaskId, list[TaskId]] = {}
     _unfinished: set[TaskId] = set()
     _claims: dict[int, TaskEvent] = {}
@@ -225,7 +218,6 @@ class OutcomesWaitForCleanup(EventChecker):
 class IndexesRestored(Checker):
     """Restores a snapshot of the newest state. A peer does so only after a fault, and compares no indexes."""
 
-    name = "indexes_restored"
     trigger = CheckTrigger.STATE_CHANGE
 
     _next_index: int = 0

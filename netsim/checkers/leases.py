@@ -23,7 +23,6 @@ SessionKey = tuple[bool, str]
 
 
 class LeasesHonored(Checker):
-    name = "leases_honored"
     trigger = CheckTrigger.STEP
 
     _appended_at: dict[tuple[int, int], float] = {}
@@ -109,8 +108,6 @@ class LeasesHonored(Checker):
 class SessionsSettle(Checker):
     """After healing, every peer has a valid lease, and the sessions that no client renews have expired."""
 
-    name = "sessions_settle"
-
     def outstanding(self) -> str:
         for host in self.world.live():
             if not host.live_peer.proctor.trusted(host.live_peer.now()):
@@ -125,8 +122,6 @@ class LeaseSafety(EventChecker):
 
     Invariant: by the time any replica applies the expiry, the peer that owns the session already considers it lost.
     """
-
-    name = "lease_safety"
 
     def on_event(self, event: Event) -> None:
         if not isinstance(event, SessionEvent) or event.kind != "expired":
@@ -146,8 +141,6 @@ class RecoveryTracked(LedgerChecker):
 
     Invariant: the record is marked as recovered as soon as all of those tasks have restarted or ended.
     """
-
-    name = "recovery_tracked"
 
     _requeued: dict[str, set[TaskId]] = {}
     """Requeued tasks, by the peer whose session is ending."""

@@ -32,8 +32,6 @@ NO_LIMIT = 1 << 60
 
 
 class QuotasEnforced(LedgerChecker):
-    name = "quotas_enforced"
-
     _live: Counter[str] = field(default_factory=Counter)
     _running: Counter[str] = field(default_factory=Counter)
     _running_tasks: set[TaskId] = set()
@@ -97,8 +95,6 @@ class QuotasEnforced(LedgerChecker):
 
 
 class ThrottlesEnforced(LedgerChecker):
-    name = "throttles_enforced"
-
     _running: dict[tuple[str, str], set[TaskId]] = {}
     _starts: dict[tuple[str, str], dict[int, int]] = {}
     """The time of each recent start under a throttle, by fencing token. A withdrawn claim has started nothing."""
@@ -217,8 +213,6 @@ class BreakersEnforced(_HandlerChecker):
     - While a breaker is half-open, the number of concurrent trial attempts (probes) stays within its limit.
     """
 
-    name = "breakers_enforced"
-
     _open: dict[BreakerKey, int] = {}
     """Maps each open circuit breaker to the time (ms on the cluster's clock) when it must become half-open."""
     _probing: dict[BreakerKey, set[TaskId]] = {}
@@ -278,8 +272,6 @@ def _find_pause(paused: set[tuple[str, str]], namespace: str, queue: str, handle
 
 
 class PausesEnforced(_HandlerChecker):
-    name = "pauses_enforced"
-
     _paused: set[tuple[str, str]] = set()
 
     def read(self, entry: LedgerEntry) -> None:
@@ -295,7 +287,6 @@ class PausesEnforced(_HandlerChecker):
 
 
 class OfflinePausesEnforced(LedgerChecker):
-    name = "offline_pauses_enforced"
     trigger = CheckTrigger.PERIODIC
 
     _changes: list[tuple[int, Pause | Resume]] = []

@@ -39,7 +39,6 @@ def _is_grant(event: Event) -> TypeGuard[LockEvent]:
 
 
 class MutualExclusion(Checker):
-    name = "mutual_exclusion"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     def step(self, _host: SimHost) -> None:
@@ -76,7 +75,6 @@ class MutualExclusion(Checker):
 
 
 class AtomicAcquire(Checker):
-    name = "atomic_acquire"
     trigger = CheckTrigger.EVENTS
 
     def step(self, _host: SimHost) -> None:
@@ -89,7 +87,6 @@ class AtomicAcquire(Checker):
 
 
 class OneElected(EventChecker):
-    name = "one_elected"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     _leaders: dict[PrimitiveKey, LockEvent] = {}
@@ -125,7 +122,6 @@ class FencedWrites(Checker):
     acquired.
     """
 
-    name = "fenced_writes"
     trigger = CheckTrigger.EVENTS
 
     _grant_numbers: dict[tuple[PrimitiveKey, int], int] = {}
@@ -175,7 +171,6 @@ class WaitQueueOrder(EventChecker):
     any waiter.
     """
 
-    name = "wait_queue_order"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     _served: dict[PrimitiveKey, dict[int, int]] = {}
@@ -231,7 +226,6 @@ class TokenRotation(EventChecker):
     Waiters of equal priority are served in arrival order.
     """
 
-    name = "token_rotation"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     _grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
@@ -266,7 +260,6 @@ class LossReportedOnce(EventChecker):
     Invariant: after the cluster has settled, no session that has ended still holds a lock.
     """
 
-    name = "loss_reported_once"
     trigger = CheckTrigger.COORDINATION_EVENTS
 
     _held: dict[int, LockEvent] = {}
@@ -310,8 +303,6 @@ class SessionsSurviveOutage(LedgerChecker):
     Invariant: no client session expires within one TTL of a new leader's first log entry, unless the log shows that its
     keepalives had stopped. The TTL is measured by the monotonic time that leaders record in log entries.
     """
-
-    name = "sessions_survive_outage"
 
     _ttls: dict[str, int] = {}
     _silent: set[str] = set()

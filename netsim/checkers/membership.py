@@ -29,7 +29,6 @@ class ConfigurationInForce(Checker):
     - A leader appends a configuration only after the previous one and an entry of its own term are committed.
     """
 
-    name = "configuration_in_force"
     trigger = CheckTrigger.STEP
 
     _appended: dict[tuple[int, int], RaftConfig] = {}
@@ -108,7 +107,6 @@ class DiskTracker:
 
 
 class VotersOverlap(Checker):
-    name = "voters_overlap"
     trigger = CheckTrigger.PERIODIC
 
     _disks: DiskTracker = field(default_factory=DiskTracker)
@@ -167,7 +165,6 @@ def _format_voters(electorate: Electorate) -> str:
 
 
 class VotersCaughtUp(Checker):
-    name = "voters_caught_up"
     trigger = CheckTrigger.PERIODIC
 
     _committed: list[tuple[float, int]] = field(default_factory=lambda: [(0.0, FIRST_INDEX)])
@@ -212,7 +209,6 @@ class RevocationsHold(Checker):
     - No peer accepts a handshake or a frame that the `impostor` fault forged.
     """
 
-    name = "revocations_hold"
     trigger = CheckTrigger.STATE_CHANGE
 
     _committed: defaultdict[str, dict[int, RaftConfig]] = field(default_factory=lambda: defaultdict(dict))

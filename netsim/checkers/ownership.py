@@ -20,7 +20,6 @@ from quorate.netsim.world.host import SimHost
 
 
 class NamespaceOwnership(Checker):
-    name = "namespace_ownership"
     trigger = CheckTrigger.STATE_CHANGE
 
     _index: int = 0

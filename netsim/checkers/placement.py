@@ -24,8 +24,6 @@ class PlacementEnforced(LedgerChecker):
     resources than the peer has.
     """
 
-    name = "placement_enforced"
-
     _running: dict[TaskId, tuple[str, dict[str, int]]] = {}
     """The peer and the resource requirements of each running attempt."""
 
@@ -77,8 +75,6 @@ class RolloutsEnforced(LedgerChecker):
     advertised versions, both the old and the new values are accepted. A task may use the rollout's other version if,
     while it was ready, every live peer with its own version rejected its arguments.
     """
-
-    name = "rollouts_enforced"
 
     _rollout: RolloutModel | None = None
     _advertised: dict[str, set[str]] = {}
@@ -182,8 +178,6 @@ class ArgumentsAccepted(LedgerChecker):
     Invariant: a peer does not run a task that its handler rejects if a peer that accepts the task has a session during
     the whole attempt. The checker reads the signatures from the log and compares argument names itself.
     """
-
-    name = "arguments_accepted"
 
     _signatures: dict[SessionKey, Signature] = {}
     _open: set[SessionKey] = set()

@@ -22,7 +22,6 @@ from quorate.scheduling.model.task import State, Task, TaskId
 
 
 class PublishedInOrder(Checker):
-    name = "published_in_order"
     trigger = CheckTrigger.STATE_CHANGE
 
     _applied: int = 0

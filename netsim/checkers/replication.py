@@ -22,7 +22,6 @@ from quorate.netsim.world.releases import FaultyPeer
 
 
 class FlushedMajority(Checker):
-    name = "flushed_majority"
     trigger = CheckTrigger.STATE_CHANGE
 
     _highest: int = FIRST_INDEX
@@ -53,7 +52,6 @@ class FlushedMajority(Checker):
 
 
 class OneLeader(Checker):
-    name = "one_leader"
     trigger = CheckTrigger.ROLE_CHANGE
 
     _leaders: dict[int, str] = {}
@@ -68,7 +66,6 @@ class OneLeader(Checker):
 
 
 class LeaderCompleteness(Checker):
-    name = "leader_completeness"
     trigger = CheckTrigger.ROLE_CHANGE
 
     _checked: set[tuple[int, str]] = set()
@@ -93,8 +90,6 @@ class LogMatching(Checker):
     Invariant: entries with the same index and term have the same content and the same predecessor. This applies to
     every entry ever flushed, including entries that were later truncated.
     """
-
-    name = "log_matching"
 
     _seen: dict[tuple[int, int], tuple[int, int | None, str]] = {}
     """Maps each log entry's (index, term) to its hash, the previous entry's term and the host that stored it."""
@@ -145,7 +140,6 @@ class FaultyReleaseStops(Checker):
     that the other peers stay in service.
     """
 
-    name = "faulty_release_stops"
     trigger = CheckTrigger.STATE_CHANGE
 
     def step(self, host: SimHost) -> None:
@@ -155,7 +149,6 @@ class FaultyReleaseStops(Checker):
 
 
 class EqualStates(Checker):
-    name = "equal_states"
     trigger = CheckTrigger.STATE_CHANGE
 
     _hashes: dict[int, tuple[bytes, str]] = {}
@@ -179,7 +172,6 @@ class EqualStates(Checker):
 
 
 class FullStates(Checker):
-    name = "full_states"
     trigger = CheckTrigger.STATE_CHANGE
 
     _dumps: dict[int, tuple[bytes, str]] = {}
@@ -226,7 +218,6 @@ class NoFalseAlarm(Checker):
     peer takes a new disk ID unless its disk was reverted.
     """
 
-    name = "no_false_alarm"
     trigger = CheckTrigger.PERIODIC
 
     def step(self, host: SimHost) -> None:

@@ -47,7 +47,6 @@ class OneResponse(Checker):
     suspended, that allowance starts when it resumes.
     """
 
-    name = "one_response"
     trigger = CheckTrigger.PERIODIC
 
     _order: Iterator[int] = field(default_factory=count)
@@ -83,7 +82,6 @@ class ReadsSeeAcknowledged(Checker):
     index of the serving replica are at least the index of that write.
     """
 
-    name = "reads_see_acknowledged"
     trigger = CheckTrigger.EVENTS
 
     _acknowledged_to: list[int] = field(default_factory=lambda: [0])
@@ -124,7 +122,6 @@ class LeadershipConfirmed(MessageChecker):
       also covers every expiry that the leader had appended by then.
     """
 
-    name = "leadership_confirmed"
     trigger = CheckTrigger.STATE_CHANGE
 
     _order: Iterator[int] = field(default_factory=lambda: count(1))
@@ -196,8 +193,6 @@ class Linearizable(Checker):
     purges nor deadlines. Other checkers cover those tasks.
     """
 
-    name = "linearizable"
-
     _checked: int = 0
 
     def end(self) -> None:
@@ -228,8 +223,6 @@ class KvLinearizable(Linearizable):
     The store compares version numbers, whereas the register model compares values. The history therefore replaces each
     version number with the value that the key had at that version.
     """
-
-    name = "kv_linearizable"
 
     def end(self) -> None:
         self._check(CAS_REGISTER, self.record.kv_history)

@@ -15,8 +15,6 @@ from quorate.scheduling.model.task import State, TaskId
 
 
 class RestartsInvisible(TaskEventChecker):
-    name = "restarts_invisible"
-
     _cancelled: set[TaskId] = set()
     """The workflows that have ended as cancelled, and whose children have yet to be checked."""
     _retried: set[TaskId] = set()

@@ -28,8 +28,6 @@ class OneResult(TaskEventChecker):
     - All peers report the same outcome.
     """
 
-    name = "one_result"
-
     _running: dict[TaskId, int] = {}
     _ended: dict[TaskId, CommittedResult] = {}
     _succeeded: set[tuple[TaskId, int]] = set()
@@ -120,8 +118,6 @@ class AtomicEffects(LedgerChecker):
     - At the end, every peer stores the value written by a task's last successful attempt, and no value from a task that
       never succeeded.
     """
-
-    name = "atomic_effects"
 
     _expected_values: dict[tuple[str, str], bytes | None] = {}
     """The expected value for each (namespace, key)."""
@@ -216,8 +212,6 @@ class LineageRecorded(LedgerChecker):
     - A task's root is its parent's root, or the parent itself if that has none.
     - A task's lineage never changes, and in the end every peer that knows the task reports the same one.
     """
-
-    name = "lineage_recorded"
 
     _lineages: dict[TaskId, Lineage | None] = {}
     _staged_by: dict[TaskId, TaskId | None] = {}

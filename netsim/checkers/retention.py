@@ -35,7 +35,6 @@ class RetentionBounded(Checker):
     - The finished tasks that a peer still serves from its history, other than failures, fit in `Limits.history_bytes`.
     """
 
-    name = "retention_bounded"
     trigger = CheckTrigger.PERIODIC
 
     def step(self, host: SimHost) -> None:
@@ -73,7 +72,6 @@ class RetentionChanges(Checker):
     - A task that had expired before the change stays expired.
     """
 
-    name = "retention_changes"
     trigger = CheckTrigger.STATE_CHANGE
     _applied: int = 0
     _limits: Limits | None = None
@@ -125,7 +123,6 @@ class RetentionKept(LedgerChecker):
       pool, so successes never expire them.
     """
 
-    name = "retention_kept"
     trigger = CheckTrigger.PERIODIC
     _ended: dict[TaskId, EndedTask] = {}
     _added_tasks: Counter[ShareId] = msgspec.field(default_factory=Counter)
@@ -216,8 +213,6 @@ class PermanentPurge(LedgerChecker):
     - A new submission with the same key creates a new task.
     """
 
-    name = "permanent_purge"
-
     def read(self, entry: LedgerEntry) -> None:
         purged = self.record.purged
         for event in entry.tasks if purged else ():
@@ -264,7 +259,6 @@ class ErasureCompletes(Checker):
     - Once all faults have ended, every member has reported it.
     """
 
-    name = "erasure_completes"
     trigger = CheckTrigger.PERIODIC
 
     def step(self, host: SimHost) -> None:

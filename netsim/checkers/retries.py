@@ -36,8 +36,6 @@ def _list_retry_commands(entry: LedgerEntry) -> Iterator[RetryTask]:
 
 
 class RetriesAdmitted(LedgerChecker):
-    name = "retries_admitted"
-
     _received: set[TaskId] = set()
     """The calls whose latest error is in the journal of their workflow."""
     _failed_at: dict[TaskId, int] = {}
@@ -84,8 +82,6 @@ class _Run(NamedTuple):
 
 
 class RetriesRepeatNothing(LedgerChecker):
-    name = "retries_repeat_nothing"
-
     _claimed_at: dict[int, int] = {}
     _roots: dict[TaskId, TaskId] = {}
     _retries: dict[TaskId, list[tuple[int, set[RetryFrom | None]]]] = {}

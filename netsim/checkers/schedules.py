@@ -56,8 +56,6 @@ class OccurrenceOnce(LedgerChecker):
       wait for a time that a wrong clock has chosen.
     """
 
-    name = "occurrence_once"
-
     _schedules: dict[str, ScheduleModel] = {}
 
     def read(self, entry: LedgerEntry) -> None:
@@ -167,8 +165,6 @@ class RunsDoNotOverlap(LedgerChecker):
     A run has ended when its task and the descendants of its workflow have finished, and their handlers have stopped.
     A manual retry does not count while it waits for its turn. The same rule applies to its first claim instead.
     """
-
-    name = "runs_do_not_overlap"
 
     _exclusive: set[str] = set()
     """The schedules whose policy is not `allow`."""
@@ -287,8 +283,6 @@ class DeclaredSchedules(LedgerChecker):
     - While the definition stays the same, no occurrence is repeated, and none is skipped unless it is reported as
       missed.
     """
-
-    name = "declared_schedules"
 
     _models: dict[str, DeclarationModel] = {}
     _set_back_at: int = 0

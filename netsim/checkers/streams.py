@@ -27,7 +27,6 @@ LATE_WAITS = 50
 
 
 class EveryEventOnce(Checker):
-    name = "every_event_once"
     trigger = CheckTrigger.EVENTS
 
     _next: dict[EventPosition, EventPosition] = {}
@@ -95,8 +94,6 @@ def _format_position(position: EventPosition | None) -> str:
 
 
 class WaitResults(TaskEventChecker):
-    name = "wait_results"
-
     _outcomes: dict[TaskId, list[tuple[str, int, int]]] = {}
 
     def on_task_event(self, event: TaskEvent) -> None:
@@ -151,7 +148,6 @@ class WaitersWoken(Checker):
     the history.
     """
 
-    name = "waiters_woken"
     trigger = CheckTrigger.STATE_CHANGE
 
     _number: int = 0

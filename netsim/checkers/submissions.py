@@ -28,7 +28,6 @@ from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId, TaskOp
 
 
 class TaskDurability(Checker):
-    name = "task_durability"
     trigger = CheckTrigger.STATE_CHANGE
 
     _accepted: dict[TaskId, int] = {}
@@ -81,7 +80,6 @@ class TaskDurability(Checker):
 
 
 class RejectedNeverApplied(Checker):
-    name = "rejected_never_applied"
     trigger = CheckTrigger.EVENTS
 
     _rejected: dict[TaskId, str] = {}
@@ -104,8 +102,6 @@ class RejectedNeverApplied(Checker):
 
 
 class NoDuplicates(TaskEventChecker):
-    name = "no_duplicates"
-
     _ids: set[TaskId] = set()
     _keys: dict[tuple[str, str], TaskId] = {}
     _returned: dict[str, str] = {}
@@ -136,8 +132,6 @@ class NoDuplicates(TaskEventChecker):
 
 
 class UniqueWhilePending(LedgerChecker):
-    name = "unique_while_pending"
-
     _pending: dict[tuple[str, str, str], dict[TaskId, TaskEvent]] = {}
     _failing: set[TaskId] = set()
     """The tasks whose failure handler has been started."""
@@ -193,8 +187,6 @@ class UniqueWhilePending(LedgerChecker):
 
 
 class DebounceEnforced(LedgerChecker):
-    name = "debounce_enforced"
-
     _limits: dict[TaskId, float] = {}
     _start_ages: dict[TaskId, float] = {}
     _starts: dict[TaskId, tuple[int, bytes]] = {}
@@ -229,8 +221,6 @@ class DebounceEnforced(LedgerChecker):
 
 
 class DelaysEnforced(LedgerChecker):
-    name = "delays_enforced"
-
     _start_ages: dict[TaskId, int] = {}
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:

@@ -25,7 +25,6 @@ ELECTIONS_MS = 10_000
 
 
 class BoundedTimestamps(Checker):
-    name = "bounded_timestamps"
     trigger = CheckTrigger.STATE_CHANGE
 
     _had_single_voter: bool = False
@@ -56,7 +55,6 @@ class BoundedTimestamps(Checker):
 
 
 class ClusterTimeFollows(Checker):
-    name = "cluster_time_follows"
     trigger = CheckTrigger.PERIODIC
 
     _first: tuple[float, int, int] | None = None

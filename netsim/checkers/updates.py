@@ -60,8 +60,6 @@ class _RunChecker(TaskEventChecker):
 
 
 class KeysRemembered(Checker):
-    name = "keys_remembered"
-
     def end(self) -> None:
         for request, first, repeated in self.record.late_repetitions:
             if repeated != first:
@@ -69,8 +67,6 @@ class KeysRemembered(Checker):
 
 
 class StartSignalsDelivered(_RunChecker):
-    name = "start_signals_delivered"
-
     def end(self) -> None:
         runs, (readers, forced) = self._list_runs(), self._list_readers()
         unread, latest = Counter[str](), dict[str, tuple[int, int]]()
@@ -99,8 +95,6 @@ class StartSignalsDelivered(_RunChecker):
 
 
 class UpdatesAnswered(_RunChecker):
-    name = "updates_answered"
-
     def end(self) -> None:
         (readers, forced), handling = self._list_readers(), self._list_handling()
         interruptible = {

@@ -47,8 +47,6 @@ from quorate.scheduling.policy.recovery import TIMEOUT_ERROR_TYPE
 
 
 class StepsCommittedOnce(TaskEventChecker):
-    name = "steps_committed_once"
-
     _submitted: set[TaskId] = set()
 
     def on_task_event(self, event: TaskEvent) -> None:
@@ -75,8 +73,6 @@ class StepsCommittedOnce(TaskEventChecker):
 
 
 class ReplaysAgree(Checker):
-    name = "replays_agree"
-
     def end(self) -> None:
         longest: dict[tuple[Started | None, int], list[Observation]] = {}
         for execution in sorted(self.world.workflows.executions, key=lambda execution: -len(execution.seen)):
@@ -95,8 +91,6 @@ class ReplaysAgree(Checker):
 
 
 class SignalsDeliveredOnce(Checker):
-    name = "signals_delivered_once"
-
     def end(self) -> None:
         most: defaultdict[TaskId, int] = defaultdict(int)
         read_by_fence: dict[int, int] = {}
@@ -122,8 +116,6 @@ class SignalsDeliveredOnce(Checker):
 
 
 class SignalsSentOnce(Checker):
-    name = "signals_sent_once"
-
     def end(self) -> None:
         log = self.world.workflows
         calls = {event.call: event for _, _, event in log.appended if isinstance(event, Called)}
@@ -144,8 +136,6 @@ class SignalsSentOnce(Checker):
 
 
 class DivergenceHeld(Checker):
-    name = "divergence_held"
-
     def end(self) -> None:
         log = self.world.workflows
         for observed in [execution.first for execution in log.executions if execution.is_changed]:
@@ -165,8 +155,6 @@ def _was_interrupted(observed: ObservedAttempt) -> bool:
 
 
 class ChildrenSurviveDeploys(Checker):
-    name = "children_survive_deploys"
-
     def end(self) -> None:
         for task, _, event in self.world.workflows.appended:
             if isinstance(event, Ended) and event.error == REMOVED:
@@ -174,8 +162,6 @@ class ChildrenSurviveDeploys(Checker):
 
 
 class CacheIsCurrent(TaskEventChecker):
-    name = "cache_is_current"
-
     _previous: dict[int, int] = {}
     """For the fencing token of each claim, that of the claim of the same workflow before it, or 0."""
     _latest: dict[TaskId, int] = {}
@@ -232,8 +218,6 @@ class CacheIsCurrent(TaskEventChecker):
 
 
 class SagasCompensate(Checker):
-    name = "sagas_compensate"
-
     def end(self) -> None:
         log = self.world.workflows
         for step in log.steps:
@@ -256,8 +240,6 @@ def _is_abort(event: JournalEvent) -> bool:
 
 
 class ScriptsFollowed(TaskEventChecker):
-    name = "scripts_followed"
-
     _ended: list[Task] = []
 
     def on_task_event(self, event: TaskEvent) -> None:
@@ -298,8 +280,6 @@ class ScriptsFollowed(TaskEventChecker):
 
 
 class WritesRestartTimeouts(LedgerChecker):
-    name = "writes_restart_timeouts"
-
     _written_at: dict[tuple[int, int], int] = {}
     """When each write first appeared in the log, by fencing token and number."""
     _timed_out_at: dict[int, int] = {}
@@ -325,8 +305,6 @@ class WritesRestartTimeouts(LedgerChecker):
 
 class WorkflowsTakeTurns(LedgerChecker):
     """The throttles of scripted workflows have the limit 1, and all such workflows have the same priority."""
-
-    name = "workflows_take_turns"
 
     _keys: dict[TaskId, str] = {}
     _queued: dict[TaskId, tuple[int, int]] = {}
@@ -361,8 +339,6 @@ class WorkflowsTakeTurns(LedgerChecker):
 
 
 class DescendantsEnd(Checker):
-    name = "descendants_end"
-
     def outstanding(self) -> str:
         leader = self.world.leader()
         for task in () if leader is None else leader.machine.tasks.values():
@@ -374,7 +350,6 @@ class DescendantsEnd(Checker):
 
 
 class WorkflowsContinue(Checker):
-    name = "workflows_continue"
     trigger = CheckTrigger.EVENTS
 
     def step(self, host: SimHost) -> None:

@@ -7,6 +7,7 @@ import msgspec
 
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
+import re
 
 
 class CheckTrigger(StrEnum):
@@ -32,8 +33,12 @@ class Invariant(msgspec.Struct, eq=False):
     """
 
     name: ClassVar[str]
-    """The name used in reports and in `Violation.check`."""
+    """The name used in reports and in `Violation.check`. The default is the class name in snake case."""
     trigger: ClassVar[CheckTrigger] = CheckTrigger.END
+
+    def __init_subclass__(cls) -> None:
+        if "name" not in vars(cls):
+            cls.name = re.sub(r"\B(?=[A-Z])", "_", cls.__name__).lower()
 
     def step(self, host: SimHost) -> None:
         """Check the cluster after the peer on `host` has run one iteration of its event loop."""

@@ -37,8 +37,6 @@ def detect_busy_loop(world: World) -> None:
 
 
 class ReplicasConverge(Checker):
-    name = "replicas_converge"
-
     def outstanding(self) -> str:
         peers = [host.live_peer for host in self.world.live()]
         if len(peers) != len(self.world.ids):
@@ -72,8 +70,6 @@ class ReplicasConverge(Checker):
 
 
 class TasksFinish(Checker):
-    name = "tasks_finish"
-
     def outstanding(self) -> str:
         for host in self.world.live():
             for task in host.live_peer.machine.tasks.values():
@@ -83,8 +79,6 @@ class TasksFinish(Checker):
 
 
 class HistoriesEqual(Checker):
-    name = "histories_equal"
-
     def outstanding(self) -> str:
         for host in self.world.live():
             if not host.live_peer.replica.history_complete:

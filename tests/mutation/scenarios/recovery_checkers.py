@@ -19,7 +19,6 @@ ORIGINAL = ClusterRecovery(0, "", "")
 
 
 class FencesAcrossRecoveries(Invariant):
-    name = "fences_across_recoveries"
     trigger = CheckTrigger.PERIODIC
 
     world: World
@@ -49,7 +48,6 @@ class FencesAcrossRecoveries(Invariant):
 
 
 class SupersededPeersIdle(Invariant):
-    name = "superseded_peers_idle"
     trigger = CheckTrigger.PERIODIC
 
     _positions: dict[tuple[PeerId, int], tuple[int, int]] = {}
