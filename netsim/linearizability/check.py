@@ -16,6 +16,7 @@ Operations that are in flight where the history is cut become open, which means 
 The result is minimal: removing any further set of operations makes it linearizable.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from typing import Literal, NamedTuple
 
@@ -69,10 +70,8 @@ def check_key(
         return KeyVerdict(decided)
     if _is_valid_in_call_order(pruned, model, start):
         return KeyVerdict(has_order=True)
-    search_result = search(pruned, model, start, budget)
-    return KeyVerdict(
-        search_result.order is not None, None if search_result.stuck_at is None else pruned[search_result.stuck_at]
-    )
+    order, stuck_at = search(pruned, model, start, budget)
+    return KeyVerdict(order is not None, None if stuck_at is None else pruned[stuck_at])
 
 
 def _is_valid_in_call_order(operations: Sequence[HistoryOperation], model: SequentialModel, state: ModelState) -> bool:
@@ -121,6 +120,11 @@ def minimize(
     return minimizer.build(is_minimal=True)
 
 
+def _first_failing(positions: Sequence[int], fails: Callable[[int], bool]) -> int:
+    """Return the first position that fails, assuming that the last one fails and so do all after one that does."""
+    return positions[bisect_left(positions, True, hi=len(positions) - 1, key=fails)]
+
+
 class _Minimizer:
     """Removes operations from a history for as long as it stays non-linearizable from the state `start`."""
 
@@ -154,11 +158,9 @@ class _Minimizer:
         state = self.start
         for n in order:
             state = model.step(state, before[n])
-        is_any = from_any_state and not order
-        description = "may be in any state" if is_any else model.describe(state)
-        return Counterexample(
-            operations, from_any_state, is_minimal, tuple(before[n] for n in order), description, stuck
-        )
+        description = "may be in any state" if from_any_state and not order else model.describe(state)
+        placed = tuple(before[n] for n in order)
+        return Counterexample(operations, from_any_state, is_minimal, placed, description, stuck)
 
     # --- reductions
 
@@ -181,10 +183,8 @@ class _Minimizer:
         if self._model.decide(self.operations, self.start) is None:
             return
         returns = sorted(op.ret for op in self.operations if not op.is_open)
-        self._keep(until(self.operations, returns[self._bisect(returns, self._prefix_fails)]))
-
-    def _prefix_fails(self, end: int) -> bool:
-        return self._fails(until(self.operations, end), self.start)
+        earliest = _first_failing(returns, lambda end: self._fails(until(self.operations, end), self.start))
+        self._keep(until(self.operations, earliest))
 
     def _trim_prefix(self) -> None:
         """Drop as much as possible from the start of the history while the rest stays non-linearizable.
@@ -200,10 +200,8 @@ class _Minimizer:
             if width >= len(calls):
                 return
             width *= 2
-        calls = calls[-min(width, len(calls)) :]
         # Bisect backwards to find the latest start that still fails.
-        calls.reverse()
-        latest = calls[self._bisect(calls, lambda begin: self._fails(since(self.operations, begin), wildcard))]
+        latest = _first_failing(calls[::-1][:width], lambda begin: self._fails(since(self.operations, begin), wildcard))
         self.start = wildcard
         self._keep(since(self.operations, latest))
 
@@ -231,18 +229,6 @@ class _Minimizer:
 
     def _keep(self, operations: Sequence[HistoryOperation]) -> None:
         self.operations = sort_by_call(self._model.prune(operations))
-
-    def _bisect(self, positions: Sequence[int], fails: Callable[[int], bool]) -> int:
-        """Return the index of the first candidate position at which cutting the history leaves it non-linearizable.
-
-        This is a binary search. It assumes that the last candidate has this property, and that if one candidate has it,
-        all later ones do too.
-        """
-        low, high = 0, len(positions) - 1
-        while low < high:
-            middle = (low + high) // 2
-            low, high = (low, middle) if fails(positions[middle]) else (middle + 1, high)
-        return low
 
     def _fails(self, operations: Sequence[HistoryOperation], start: ModelState) -> bool:
         """Return whether the operations are provably not linearizable. Returns False if the search takes too long."""

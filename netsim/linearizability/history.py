@@ -10,8 +10,10 @@ optional and must not decrease. Blank lines are skipped. Anything else is reject
 oversized line is not read to its end.
 """
 
-from collections.abc import Iterator
-from typing import Any, BinaryIO, Literal, NamedTuple
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Any, BinaryIO, Literal, NamedTuple, get_args
 
 import msgspec
 
@@ -50,6 +52,9 @@ class _HistoryEvent(NamedTuple):
     def without_result(self, process: int | str) -> HistoryOperation:
         return HistoryOperation(process, self.f, self.key, self.value, UNKNOWN, self.position, NEVER)
 
+    def error(self, field: str, text: str) -> MalformedHistoryError:
+        return MalformedHistoryError(self.position, field, text)
+
 
 class OperationHistory:
     """Collects events for one model and pairs them into operations."""
@@ -83,12 +88,12 @@ class OperationHistory:
         Raises:
             MalformedHistoryError: The event is invalid. The history is unchanged.
         """
-        position = position or self._position + 1
+        event = _HistoryEvent(f, normalize_value(key), normalize_value(value), position or self._position + 1)
         if type == "invoke":
-            self._invoke(process, _HistoryEvent(f, normalize_value(key), normalize_value(value), position))
+            self._invoke(process, event)
         else:
-            self._complete(process, type, _HistoryEvent(f, normalize_value(key), normalize_value(value), position))
-        self._position = position
+            self._complete(process, type, event)
+        self._position = event.position
 
     def operations(self) -> list[HistoryOperation]:
         """Return the operations in call order, excluding those that definitely failed."""
@@ -98,25 +103,17 @@ class OperationHistory:
     def _invoke(self, process: int | str, event: _HistoryEvent) -> None:
         signatures = self._model.signatures
         if event.f not in signatures:
-            raise MalformedHistoryError(
-                event.position, "f", f"got {event.f!r}, expected one of {', '.join(signatures)}"
-            )
+            raise event.error("f", f"got {event.f!r}, expected one of {', '.join(signatures)}")
         error = signatures[event.f].argument(event.value)
         if error is not None:
-            raise MalformedHistoryError(event.position, "value", f"invalid argument of {event.f}: {error}")
+            raise event.error("value", f"invalid argument of {event.f}: {error}")
         other = self._in_flight.get(process)
         if other is not None:
             message = f"process {process!r} already has a {other.f} in flight since event {other.position}"
-            raise MalformedHistoryError(
-                event.position, "process", f"{message}; use a separate process ID for each concurrent operation"
-            )
+            raise event.error("process", f"{message}; use a separate process ID for each concurrent operation")
         if self._calls == MAX_OPERATIONS:
-            raise MalformedHistoryError(
-                event.position,
-                "type",
-                f"the history has more than {MAX_OPERATIONS:,} operations; split it into smaller "
-                "histories and check each one",
-            )
+            message = f"the history has more than {MAX_OPERATIONS:,} operations"
+            raise event.error("type", f"{message}; split it into smaller histories and check each one")
         self._calls += 1
         self._in_flight[process] = event
 
@@ -124,118 +121,90 @@ class OperationHistory:
         invocation = self._in_flight.get(process)
         if invocation is None:
             message = f"got {type!r}, but process {process!r} has no operation in flight; expected an invoke first"
-            raise MalformedHistoryError(event.position, "type", message)
+            raise event.error("type", message)
+        invoked_at = f"at event {invocation.position}"
         if event.f != invocation.f:
-            message = (
-                f"got {event.f!r}, expected {invocation.f!r}, which is the operation that this process "
-                f"invoked at event {invocation.position}"
-            )
-            raise MalformedHistoryError(event.position, "f", message)
+            expected = f"{invocation.f!r}, which is the operation that this process invoked {invoked_at}"
+            raise event.error("f", f"got {event.f!r}, expected {expected}")
         if event.key not in (None, invocation.key):
-            raise MalformedHistoryError(
-                event.position,
-                "key",
-                "the key of this response differs from the key of its invocation at event "
-                f"{invocation.position}; use the same key or null",
-            )
+            message = f"the key of this response differs from the key of its invocation {invoked_at}"
+            raise event.error("key", f"{message}; use the same key or null")
+        operation = invocation.without_result(process)
         if type == "ok":
-            self._completed.append(self._build_ok_operation(process, invocation, event))
+            self._check_result(invocation, event)
+            self._completed.append(msgspec.structs.replace(operation, result=event.value, ret=event.position))
         elif type == "info":
-            self._completed.append(invocation.without_result(process))
+            self._completed.append(operation)
         del self._in_flight[process]
 
-    def _build_ok_operation(
-        self, process: int | str, invocation: _HistoryEvent, event: _HistoryEvent
-    ) -> HistoryOperation:
-        signatures = self._model.signatures
-        error = signatures[invocation.f].result(event.value)
-        if error is None and signatures[invocation.f].echoes_argument and event.value not in (None, invocation.value):
-            error = (
-                f"got {format_value(event.value)}, expected {format_value(invocation.value)} (the argument at "
-                f"event {invocation.position}) or null"
-            )
+    def _check_result(self, invocation: _HistoryEvent, event: _HistoryEvent) -> None:
+        signature = self._model.signatures[invocation.f]
+        error = signature.result(event.value)
+        if error is None and signature.echoes_argument and event.value not in (None, invocation.value):
+            expected = f"{format_value(invocation.value)} (the argument at event {invocation.position}) or null"
+            error = f"got {format_value(event.value)}, expected {expected}"
         if error is not None:
-            raise MalformedHistoryError(event.position, "value", f"invalid result of {invocation.f}: {error}")
-        return HistoryOperation(
-            process, invocation.f, invocation.key, invocation.value, event.value, invocation.position, event.position
-        )
+            raise event.error("value", f"invalid result of {invocation.f}: {error}")
 
 
 MAX_LINE_BYTES = 65_536
 FIELDS = ("process", "type", "f", "value", "key", "time")
-TYPES = ("invoke", "ok", "fail", "info")
+TYPES = get_args(EventType)
 
 
 def read_history(file: BinaryIO, model: SequentialModel) -> list[HistoryOperation]:
     """Read a history, using 1-based line numbers as positions. Raises `MalformedHistoryError` on invalid input."""
     history = OperationHistory(model)
-    time: float | None = None
-    for number, line in _lines(file):
-        event = _parse_event(number, line)
-        time = _check_time(number, event.get("time"), time)
-        _record(history, number, event)
+    time = -math.inf
+    for number, line in enumerate(iter(lambda: file.readline(MAX_LINE_BYTES + 1), b""), 1):
+        error = partial(MalformedHistoryError, number)
+        if len(line) > MAX_LINE_BYTES:
+            raise error("line", f"the line is longer than {MAX_LINE_BYTES:,} bytes; write one event per line")
+        if line.strip():
+            event = _parse_event(line, error)
+            time = _check_time(event.get("time"), time, error)
+            _check_types(event, error)
+            history.record(event["process"], event["type"], event["f"], event.get("value"), event.get("key"), number)
     return history.operations()
 
 
-def _lines(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    number = 0
-    while line := file.readline(MAX_LINE_BYTES + 1):
-        number += 1
-        if len(line) > MAX_LINE_BYTES:
-            raise MalformedHistoryError(
-                number, "line", f"the line is longer than {MAX_LINE_BYTES:,} bytes; write one event per line"
-            )
-        if line.strip():
-            yield number, line
+_LineError = Callable[[str, str], MalformedHistoryError]
+"""Creates the error for one line from a field and a description."""
 
 
-def _parse_event(number: int, line: bytes) -> dict[str, Any]:
+def _parse_event(line: bytes, error: _LineError) -> dict[str, Any]:
     try:
         event = msgspec.json.decode(line)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise MalformedHistoryError(
-            number, "line", f"the line is not JSON ({error}); write one JSON object per line"
-        ) from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as cause:
+        raise error("line", f"the line is not JSON ({cause}); write one JSON object per line") from None
     if not isinstance(event, dict):
-        raise MalformedHistoryError(
-            number,
-            "line",
-            "the JSON value is not an object; expected an object with the fields process, type, f, value, key and time",
-        )
+        expected = "an object with the fields process, type, f, value, key and time"
+        raise error("line", f"the JSON value is not an object; expected {expected}")
     for name in event:
         if name not in FIELDS:
-            raise MalformedHistoryError(
-                number,
-                name[:80],
-                f"this name is not a field of a history event; the valid fields are {', '.join(FIELDS)}",
-            )
+            valid = ", ".join(FIELDS)
+            raise error(name[:80], f"this name is not a field of a history event; the valid fields are {valid}")
     for name in FIELDS[:3]:
         if name not in event:
-            raise MalformedHistoryError(number, name, "this required field is missing from the event")
+            raise error(name, "this required field is missing from the event")
     return event
 
 
-def _record(history: OperationHistory, number: int, event: dict[str, Any]) -> None:
-    process, kind, f = event["process"], event["type"], event["f"]
-    if isinstance(process, bool) or not isinstance(process, int | str):
-        raise MalformedHistoryError(number, "process", "the process ID must be an integer or a string")
-    if kind not in TYPES:
-        raise MalformedHistoryError(number, "type", f"the event type must be one of {', '.join(TYPES)}")
-    if not isinstance(f, str):
-        raise MalformedHistoryError(number, "f", "the field `f` must be a string with the name of an operation")
-    type_: EventType = kind
-    history.record(process, type_, f, event.get("value"), event.get("key"), number)
+def _check_types(event: dict[str, Any], error: _LineError) -> None:
+    if isinstance(event["process"], bool) or not isinstance(event["process"], int | str):
+        raise error("process", "the process ID must be an integer or a string")
+    if event["type"] not in TYPES:
+        raise error("type", f"the event type must be one of {', '.join(TYPES)}")
+    if not isinstance(event["f"], str):
+        raise error("f", "the field `f` must be a string with the name of an operation")
 
 
-def _check_time(number: int, time: object, before: float | None) -> float | None:
+def _check_time(time: object, before: float, error: _LineError) -> float:
     if time is None:
         return before
     if isinstance(time, bool) or not isinstance(time, int | float):
-        raise MalformedHistoryError(number, "time", "the time of an event must be a number")
-    if before is not None and time < before:
-        raise MalformedHistoryError(
-            number,
-            "time",
-            f"the event's time {time} is earlier than the preceding event's time {before}; sort the lines by time",
-        )
+        raise error("time", "the time of an event must be a number")
+    if time < before:
+        message = f"the event's time {time} is earlier than the preceding event's time {before}"
+        raise error("time", f"{message}; sort the lines by time")
     return time

@@ -112,18 +112,6 @@ class OperationSignature(msgspec.Struct, frozen=True):
     """Whether the operation's result, unless it is null, must repeat the operation's argument."""
 
 
-def _never(_operation: HistoryOperation) -> bool:
-    return False
-
-
-def _no_equivalence(_operation: HistoryOperation) -> None:
-    return None
-
-
-def _undecided(_operations: Sequence[HistoryOperation], _start: ModelState) -> bool | None:
-    return None
-
-
 class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
     """A state machine that specifies how an object behaves without concurrency."""
 
@@ -133,20 +121,20 @@ class SequentialModel(msgspec.Struct, frozen=True, kw_only=True):
     """Maps (state, operation) to the next state, or to IMPOSSIBLE. An UNKNOWN result matches any result."""
     signatures: Mapping[str, OperationSignature]
     """Signatures by operation name."""
-    is_read_only: Callable[[HistoryOperation], bool] = _never
+    is_read_only: Callable[[HistoryOperation], bool] = lambda _operation: False
     """Returns whether an operation only reads the state.
 
     For a valid read-only operation, `step` must return the very state object that it was given, not a copy. The
     exception is `wildcard_state`, which a read may replace with the state that it observed.
     """
-    equivalence_key: Callable[[HistoryOperation], Hashable] = _no_equivalence
+    equivalence_key: Callable[[HistoryOperation], Hashable] = lambda _operation: None
     """Returns a key that is equal for interchangeable operations, or None if the operation has no equivalent.
 
     When several interchangeable operations could come next, the search tries only the one that returned first.
     """
     prune: Callable[[Sequence[HistoryOperation]], list[HistoryOperation]]
     """Drops the operations that have an unknown outcome and cannot affect the verdict."""
-    decide: Callable[[Sequence[HistoryOperation], ModelState], bool | None] = _undecided
+    decide: Callable[[Sequence[HistoryOperation], ModelState], bool | None] = lambda _operations, _start: None
     """A shortcut that returns whether a history is linearizable, or None if a full search is needed."""
     wildcard_state: ModelState | None = None
     """A state that matches every state. It lets a counterexample start in the middle of a history."""
@@ -170,7 +158,6 @@ def _shorten(value: Value) -> str:
 
 def any_value(_value: Value) -> None:
     """Accept every value."""
-    return None  # noqa: RET501
 
 
 def null_value(value: Value) -> str | None:

@@ -10,6 +10,8 @@ observed: if it did take effect, it was overwritten before any operation depende
 from collections.abc import Collection, Hashable, Sequence
 from typing import Any, cast
 
+from msgspec.structs import replace
+
 from quorate.netsim.linearizability import unique_registers
 from quorate.netsim.linearizability.model import (
     IMPOSSIBLE,
@@ -119,26 +121,21 @@ def describe(state: Any) -> str:
     return f"is {format_value(state)}"
 
 
-_READ_SIGNATURE = OperationSignature(argument=null_value, result=any_value)
-_WRITE_SIGNATURE = OperationSignature(argument=any_value, result=any_value, echoes_argument=True)
+REGISTER = SequentialModel(
+    name="register",
+    initial=None,
+    step=step,
+    signatures={
+        READ: OperationSignature(argument=null_value, result=any_value),
+        WRITE: OperationSignature(argument=any_value, result=any_value, echoes_argument=True),
+    },
+    is_read_only=is_read_only,
+    equivalence_key=equivalence_key,
+    prune=prune,
+    decide=decide,
+    wildcard_state=ANY_VALUE,
+    removal_set=removal_set,
+    describe=describe,
+)
 _CAS_SIGNATURE = OperationSignature(argument=old_and_new, result=any_value, echoes_argument=True)
-
-
-def _model(name: str, signatures: dict[str, OperationSignature]) -> SequentialModel:
-    return SequentialModel(
-        name=name,
-        initial=None,
-        step=step,
-        signatures=signatures,
-        is_read_only=is_read_only,
-        equivalence_key=equivalence_key,
-        prune=prune,
-        decide=decide,
-        wildcard_state=ANY_VALUE,
-        removal_set=removal_set,
-        describe=describe,
-    )
-
-
-REGISTER = _model("register", {READ: _READ_SIGNATURE, WRITE: _WRITE_SIGNATURE})
-CAS_REGISTER = _model("cas-register", {READ: _READ_SIGNATURE, WRITE: _WRITE_SIGNATURE, CAS: _CAS_SIGNATURE})
+CAS_REGISTER = replace(REGISTER, name="cas-register", signatures={**REGISTER.signatures, CAS: _CAS_SIGNATURE})

@@ -42,20 +42,18 @@ def _format_counterexample(counterexample: Counterexample, returns: dict[int, in
     )
     yield f"{heading}, {before}:"
     yield ""
-    numbers = {operation.call: n for n, operation in enumerate(counterexample.operations, 1)}
     yield from _table(counterexample.operations, returns)
     yield ""
     if counterexample.stuck is None:
         yield "The budget ran out before the failing operation was identified."
     else:
-        yield from _format_failure_point(counterexample, counterexample.stuck, numbers)
+        yield from _format_failure_point(counterexample, counterexample.stuck)
     if counterexample.is_minimal:
         yield "No further operation can be removed from this counterexample."
 
 
-def _format_failure_point(
-    counterexample: Counterexample, stuck: HistoryOperation, numbers: dict[int, int]
-) -> Iterator[str]:
+def _format_failure_point(counterexample: Counterexample, stuck: HistoryOperation) -> Iterator[str]:
+    numbers = {operation.call: n for n, operation in enumerate(counterexample.operations, 1)}
     if counterexample.order:
         placed = ", ".join(str(numbers[operation.call]) for operation in counterexample.order[:SHOWN_OPERATIONS])
         more = ", ..." if len(counterexample.order) > SHOWN_OPERATIONS else ""

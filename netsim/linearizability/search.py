@@ -55,7 +55,7 @@ class SearchBudget:
 
         Raises `BudgetExhaustedError` if the budget is used up.
         """
-        if self._remaining <= 0 or (self._deadline is not None and time.monotonic() >= self._deadline):
+        if not self.has_remaining():
             raise BudgetExhaustedError
         granted = min(self._remaining, STEPS_PER_CLOCK_CHECK)
         self._remaining -= granted
@@ -113,14 +113,10 @@ def assign_slots(operations: Sequence[HistoryOperation]) -> list[int]:
     bits = [0] * len(operations)
     free: list[int] = []
     busy: list[tuple[int, int]] = []
-    used = 0
     for n, operation in enumerate(operations):
         while busy and busy[0][0] < operation.call:
             heapq.heappush(free, heapq.heappop(busy)[1])
-        if free:
-            slot = heapq.heappop(free)
-        else:
-            slot, used = used, used + 1
+        slot = heapq.heappop(free) if free else len(busy)  # Without a free slot, every slot so far is busy.
         bits[n] = 1 << slot
         heapq.heappush(busy, (operation.ret, slot))
     return bits
