@@ -185,6 +185,9 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     WritesRestartTimeouts,
 )
 """The checkers for scripted workflows and their journals."""
+_PROGRESS_CHECKERS: tuple[type[Checker], ...] = (ReplicasConverge, *_SCRIPT_CHECKERS, TasksFinish, HistoriesEqual)
+"""The checkers for scripted workflows, and for the convergence of replicas, tasks and histories."""
+
 ALL_CHECKERS: tuple[type[Checker], ...] = (
     *_CORE_CHECKERS,
     BlobsDurable,
@@ -211,10 +214,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     RollbacksDetected,
     ClonesRejected,
     NamespaceOwnership,
-    ReplicasConverge,
-    *_SCRIPT_CHECKERS,
-    TasksFinish,
-    HistoriesEqual,
+    *_PROGRESS_CHECKERS,
     RetentionBounded,
     RetentionChanges,
     RetentionKept,
@@ -280,10 +280,7 @@ WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (
     OneResponse,
     ClaimedInTime,
     NoFalseAlarm,
-    ReplicasConverge,
-    *_SCRIPT_CHECKERS,
-    TasksFinish,
-    HistoriesEqual,
+    *_PROGRESS_CHECKERS,
     DeadlinesEnforced,
     LineageRecorded,
 )
@@ -296,10 +293,7 @@ RETENTION_CHECKERS: tuple[type[Checker], ...] = (
     ValidStart,
     OneResponse,
     NoFalseAlarm,
-    ReplicasConverge,
-    *_SCRIPT_CHECKERS,
-    TasksFinish,
-    HistoriesEqual,
+    *_PROGRESS_CHECKERS,
 )
 """The checkers for a scenario in which tasks expire early (`Conditions.has_small_history`)."""
 RAFT_CHECKERS: tuple[type[Checker], ...] = (

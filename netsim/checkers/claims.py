@@ -154,7 +154,6 @@ and may be reserved for one preferred peer during the next, which makes two roun
 """
 MAX_CLUSTER_SIZE = 5
 MAX_SKIPPED_GRANTS = MAX_ROUNDS * MAX_CLUSTER_SIZE * SLOTS
-MAX_INVERSIONS = MAX_SKIPPED_GRANTS
 MAX_OVERTAKES = MAX_SKIPPED_GRANTS + 10 * PROMOTION_INTERVAL
 
 
@@ -191,7 +190,7 @@ class PriorityOrder(LedgerChecker):
     Only interchangeable tasks are compared: those with the same namespace, queue and handler and without options.
 
     Invariants:
-    - While a task waits, at most `MAX_INVERSIONS` tasks of a lower priority start in a row.
+    - While a task waits, at most `MAX_SKIPPED_GRANTS` tasks of a lower priority start in a row.
     - Once a task has waited for `PROMOTION_AGE_MS`, at most `MAX_OVERTAKES` tasks start in a row with the highest
       waiting priority.
     - While a task waits, at most `MAX_SKIPPED_GRANTS` workflows of its queue and priority start in a row after a sleep,
@@ -241,7 +240,7 @@ class PriorityOrder(LedgerChecker):
         is_overtaking = any(other < priority and ms > PROMOTION_AGE_MS for other, ms in waited_ms.items())
         queue.inversions = queue.inversions + 1 if is_inverted else 0
         queue.overtakes = queue.overtakes + 1 if is_overtaking and priority >= max(waited_ms) else 0
-        if queue.inversions > MAX_INVERSIONS:
+        if queue.inversions > MAX_SKIPPED_GRANTS:
             raise self.bad_entry(f"starts task {event.task}, so {queue.inversions} in a row precede a higher priority")
         if queue.overtakes > MAX_OVERTAKES:
             raise self.bad_entry(

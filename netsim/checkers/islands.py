@@ -35,14 +35,12 @@ TOLERANCE_S = 0.5
 
 class OutboxDelivered(Checker):
     def outstanding(self) -> str:
-        for host in self.world.live():
-            if host.live_peer.outbox.waiting:
-                return f"{host.live_peer.outbox.waiting} outbox entries are still pending on peer {host.id}"
-            if host.live_peer.island.offline_log.episodes:
-                return (
-                    f"peer {host.id} has not uploaded the results that it produced without a quorum (last rejection: "
-                    f"{host.live_peer.uploader.last_rejection or 'none'})"
-                )
+        for peer in self.world.live_peers():
+            if peer.outbox.waiting:
+                return f"{peer.outbox.waiting} outbox entries are still pending on peer {peer.id}"
+            if peer.island.offline_log.episodes:
+                text = f"peer {peer.id} has not uploaded the results that it produced without a quorum"
+                return f"{text} (last rejection: {peer.uploader.last_rejection or 'none'})"
         return ""
 
     def end(self) -> None:

@@ -136,7 +136,7 @@ class FencedWrites(Checker):
 
     def step(self, _host: SimHost) -> None:
         for _, _, event in self.event_log.new:
-            if isinstance(event, LockEvent) and event.kind == "granted":
+            if _is_grant(event):
                 address = event.primitive, event.namespace, event.name
                 self._grants[address] += 1
                 self._grant_numbers[address, event.request] = self._grants[address]

@@ -150,8 +150,7 @@ def _same_cluster(host: SimHost, other: SimHost) -> bool:
 
     Disaster recovery (forcing a new cluster) can leave the old and the new cluster running side by side.
     """
-    first, second = host.peer, other.peer
-    return first is not None and second is not None and first.raft.bootstrap_id == second.raft.bootstrap_id
+    return host.live_peer.raft.bootstrap_id == other.live_peer.raft.bootstrap_id
 
 
 def _could_both_win(first: Electorate, other: Electorate) -> bool:

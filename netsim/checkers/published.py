@@ -54,11 +54,11 @@ class PublishedInOrder(Checker):
             seen.append(current)
 
     def end(self) -> None:
-        log, leader = self.world.workflows, self.world.leader()
+        log = self.world.workflows
         for label in log.early_steps:
             raise self.violation(f"the step {label} started before the latest value of its workflow was committed")
         for execution in log.executions:
-            task = None if leader is None else leader.find(execution.task)
+            task = self.world.find_on_leader(execution.task)
             if task is None:
                 continue
             self._observe(task)

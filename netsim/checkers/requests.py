@@ -31,7 +31,6 @@ from quorate.netsim.linearizability import (
     SequentialModel,
     check,
 )
-from quorate.netsim.linearizability.model import Json
 from quorate.netsim.world.host import SimHost
 from quorate.scheduling.model.task import TaskId
 
@@ -206,8 +205,7 @@ class Linearizable(Checker):
         self._checked = len(entries)
         history = OperationHistory(model)
         for entry in entries:
-            value: Json = [*entry.value] if isinstance(entry.value, tuple) else entry.value
-            history.record(entry.process, entry.type, entry.f, value, entry.key)
+            history.record(entry.process, entry.type, entry.f, entry.value, entry.key)
         verdict = check(history.operations(), model, SearchBudget())
         if verdict.result != "linearizable":
             counterexample = "; ".join(map(str, verdict.counterexample.operations)) if verdict.counterexample else ""

@@ -55,9 +55,7 @@ class RetentionBounded(Checker):
         for host in self.world.live():
             machine = host.live_peer.machine
             limit, floor = machine.limits.history_bytes, machine.history_floor()
-            served = [
-                row for row in host.history.latest_rows() if floor.retains(row) and row.end_seq <= machine.end_seq
-            ]
+            served = filter(floor.retains, host.history.latest_rows())
             rows = [row for row in served if not row.is_failure and row.end_seq <= machine.end_seq]
             size = sum([len(row.args) + len(row.result or b"") for row in rows])
             if size > limit:

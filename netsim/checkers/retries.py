@@ -123,11 +123,8 @@ class RetriesRepeatNothing(LedgerChecker):
         for execution in log.executions:
             for label, child in execution.children.items():
                 if child in self._roots:
-                    runs[label].append(_Run(self._find_start(execution), child, execution))
+                    runs[label].append(_Run(self._claimed_at[execution.first.attempt.fence], child, execution))
         return {label: sorted(found, key=lambda run: run.at) for label, found in runs.items()}
-
-    def _find_start(self, execution: ObservedExecution) -> int:
-        return self._claimed_at[execution.first.attempt.fence]
 
     def _list_choices(self, task: TaskId, start: int, end: int) -> set[RetryFrom | None]:
         """Return the choices of the retries between two log indexes that concern a workflow or its root."""

@@ -51,7 +51,7 @@ class EveryEventOnce(Checker):
         if received is GAP:
             return
         index, n, summary = received
-        known = self.event_log.events_at(index)
+        known = self.event_log.summaries.get(index)
         if known is not None and (n >= len(known) or known[n] != summary):
             raise self.violation(
                 f"subscriber {number} received {summary} as event {n} of log entry {index}, but the log has no such "

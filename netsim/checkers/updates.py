@@ -36,8 +36,7 @@ class _RunChecker(TaskEventChecker):
 
     def _list_runs(self) -> dict[TaskId, tuple[str, Task]]:
         """Return the workflows that have a unique key, with that key."""
-        leader = self.world.leader()
-        tasks = [] if leader is None else filter(None, map(leader.find, self._submitted))
+        tasks = filter(None, map(self.world.find_on_leader, self._submitted))
         return {task.id: (task.options.unique_key, task) for task in tasks if task.options and task.options.unique_key}
 
     def _list_readers(self) -> tuple[defaultdict[tuple[str, int], set[Reader]], set[TaskId]]:

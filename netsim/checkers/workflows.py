@@ -78,7 +78,7 @@ class ReplaysAgree(Checker):
         for execution in sorted(self.world.workflows.executions, key=lambda execution: -len(execution.seen)):
             if execution.is_changed:
                 continue
-            task, seen, outcome = execution.task, execution.seen, execution.first.outcome
+            task, seen = execution.task, execution.seen
             retries = sum(isinstance(event, Retried) for event in execution.first.journal)
             other = longest.setdefault((execution.first.started, retries), seen)
             if other[: len(seen)] != seen:
@@ -100,9 +100,8 @@ class SignalsDeliveredOnce(Checker):
             most[task] = max(most[task], count)
             if execution.signals != list(range(before + 1, count + 1)):
                 raise self.violation(f"workflow {task} read the signals {execution.signals} after {before}")
-        leader = self.world.leader()
         for task, (acknowledged, sent) in self.record.signals.items():
-            found = None if leader is None else leader.find(task)
+            found = self.world.find_on_leader(task)
             if found is None or found.state not in TERMINAL_STATES:
                 continue
             # An attempt that was stopped may have read signals without reporting it.

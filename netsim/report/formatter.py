@@ -163,8 +163,6 @@ CONTROL_TEXT = {
     "trigger": "trigger the schedule {key}",
     "deploy": "change its declaration of the schedule {key}",
     "submit_unique": "submit {key} with a unique key",
-    "send_updates": "send updates with start to the workflow {key}",
-    "run_workflow": "run the workflow {key}",
     "set_namespace": "set the quotas of namespace {key}",
     "prioritize": "change the priority of {key}",
     "kv_put": "write the key {key}",

@@ -13,7 +13,6 @@ from contextlib import contextmanager
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Claim
 from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS, RETENTION_CHECKERS, WORKFLOW_CHECKERS
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, detect_busy_loop
@@ -144,7 +143,7 @@ def play(
         text=text,
         at=at,
         scenario=scenario,
-        digest=world.digest,
+        digest=world.trace.digest,
         virtual_s=round(world.now, 3),
         faults=dict(sorted(world.injected.items())),
         failpoints=dict(sorted(world.reached.items())),
@@ -192,13 +191,7 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
 
 
 def run_until_tombstones_deleted(world: World) -> None:
-    """Run until the tasks that have finished exist only in the task history.
-
-    This ends with a command that has no effect, because an idle cluster keeps expired tombstones until its next entry.
-    """
+    """Run until the tasks that have finished exist only in the task history."""
     world.run(TOMBSTONES_EXPIRED_S)
-    if leader := world.leader():
-        claim = Claim(leader.id, leader.replica.proposer.incarnation, ())
-        leader.replica.propose(claim, leader.now() + LAST_ENTRY_S, lambda _outcome, _index: None)
-        world.wake(leader.id)
+    if world.append_empty_entry(LAST_ENTRY_S):
         world.run(LAST_ENTRY_S)

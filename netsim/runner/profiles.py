@@ -276,7 +276,6 @@ _RANGES = {
     ),
     "scheduling": Profile(
         faults={**COMMON_FAULTS, "clock_jump": 0.5},
-        rate=(20.0, 30.0),
         option_share=0.6,
         controls={"pauses": 0.6, "priorities": 0.5, "kv": 4.0, "purges": 0.7},
         snapshot_entries=(60, 400),

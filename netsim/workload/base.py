@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Command, Outcome, OwnerRecord
-from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.replica.proposer import Reply, ignore
 from quorate.netsim.checkers.core.client_record import ClientRecord, ObservedRequest, PrimitiveKey
 from quorate.netsim.scenario.scenario import Operation
 from quorate.netsim.world.blobs import attach_blob
@@ -62,10 +62,6 @@ class SharedState:
         return self.numbers[counter]
 
 
-def ignore_reply(_outcome: Outcome, _index: int) -> None:
-    """Ignore a response. The checkers read the command's outcome from the Raft log."""
-
-
 class Connection:
     """A connection to a running peer, which wakes up to process what the client sends in the current step.
 
@@ -86,7 +82,7 @@ class Connection:
     def is_open(self) -> bool:
         return self.host.boot_id == self.boot_id
 
-    def track(self, on_reply: Reply = ignore_reply) -> Reply:
+    def track(self, on_reply: Reply = ignore) -> Reply:
         """Record a request, and return a callback that records each response and passes it to `on_reply`."""
         request = self.request = self._record.add_request(self.host.id, self.boot_id, *self.label, self.deadline)
 
@@ -96,7 +92,7 @@ class Connection:
 
         return reply
 
-    def propose(self, command: Command, on_reply: Reply = ignore_reply) -> None:
+    def propose(self, command: Command, on_reply: Reply = ignore) -> None:
         self.peer.propose(command, self.deadline, self.track(on_reply))
 
     def read(self, on_index: Callable[[int | None], None]) -> None:
@@ -120,7 +116,7 @@ class Connection:
         if not share or not rng.with_probability(share):
             return tasks
         if rng.with_probability(ABANDON_PROBABILITY):
-            self.peer.blobs.store([files.write("default", f"abandoned by {key}".encode())], self.deadline, ignore_reply)
+            self.peer.blobs.store([files.write("default", f"abandoned by {key}".encode())], self.deadline, ignore)
 
         def upload(task: NewTask) -> NewTask:
             is_shared = rng.with_probability(SHARED_PROBABILITY)
@@ -163,3 +159,8 @@ class SingleRequestClient(SimClient):
 
     @abstractmethod
     def send(self, connection: Connection) -> None: ...
+
+    def retry_once(self, task: TaskId) -> None:
+        """Request a manual retry of a task, and ignore the response."""
+        if connection := self.connect():
+            connection.peer.retry(task, connection.deadline, ignore)

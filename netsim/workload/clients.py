@@ -15,10 +15,11 @@ from quorate.consensus.protocol.commands import (
     SetNamespace,
 )
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.scenario.scenario import Operation, TaskFlow
 from quorate.netsim.scenario.streams import OPERATION_STREAMS
 from quorate.netsim.workload import controls, sessions, shards
-from quorate.netsim.workload.base import SharedState, SimClient, ignore_reply
+from quorate.netsim.workload.base import SharedState, SimClient
 from quorate.netsim.workload.coordination.barriers import BarrierClient, CounterClient, VoteClient
 from quorate.netsim.workload.coordination.locks import LockClient
 from quorate.netsim.workload.slow_clients import SlowSubscriber, SlowWaiter
@@ -106,7 +107,7 @@ class SimClients(SharedState):
 
     def _propose(self, leader: Peer, commands: Sequence[Command]) -> None:
         for command in commands:
-            leader.propose(command, leader.now() + self.world.conditions.deadline_s, ignore_reply)
+            leader.propose(command, leader.now() + self.world.conditions.deadline_s, ignore)
         self.world.wake(leader.id)
 
     def _activate_shard(self) -> None:

@@ -1,7 +1,6 @@
 """Simulated clients for schedules, namespaces, pauses, priorities, rollouts, key-value entries and purges."""
 
 from datetime import UTC
-from typing import Literal
 
 from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.peer import Peer
@@ -31,6 +30,7 @@ from quorate.netsim.checkers.core.client_record import (
     HistoryValue,
     ObservedPurge,
 )
+from quorate.netsim.linearizability.history import EventType
 from quorate.netsim.scenario.operations import (
     DeployParams,
     KvParams,
@@ -72,11 +72,7 @@ class RunRetrier(SingleRequestClient):
     def send(self, connection: Connection) -> None:
         schedule = connection.peer.machine.schedules.get(SCHEDULE_NAMESPACE, self.key)
         if schedule is not None and schedule.last_task:
-            self.world.after(RETRY_RUN_AFTER_S, self._retry, schedule.last_task)
-
-    def _retry(self, run: TaskId) -> None:
-        if connection := self.connect():
-            connection.peer.retry(run, connection.deadline, ignore)
+            self.world.after(RETRY_RUN_AFTER_S, self.retry_once, schedule.last_task)
 
 
 class ControlClient(SingleRequestClient):
@@ -158,8 +154,8 @@ class KvClient(SingleRequestClient):
         f = "read" if self.operation.do == "kv_get" else "cas" if params.compare else "write"
         argument: HistoryValue = (previous, params.value) if params.compare else params.value  # type: ignore[assignment]  # None is a valid value
 
-        def log(kind: Literal["invoke", "ok", "fail", "info"], value: HistoryValue) -> None:
-            self.record.kv_history.append(ClientHistoryEntry(number, kind, f, key, value, self.world.now))
+        def log(kind: EventType, value: HistoryValue) -> None:
+            self.record.kv_history.append(ClientHistoryEntry(number, kind, f, key, value))
 
         def on_index(index: int | None) -> None:
             if index is None:

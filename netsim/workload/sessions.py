@@ -6,8 +6,9 @@ Invariant: all client sessions have the same TTL, so opening a session again nev
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Acquire, CloseClientSession, Done, OpenClientSession, Outcome
+from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.checkers.core.client_record import LeaseGrant
-from quorate.netsim.workload.base import Connection, SingleRequestClient, ignore_reply
+from quorate.netsim.workload.base import Connection, SingleRequestClient
 from quorate.scheduling.model.limits import MIN_TTL_MS
 
 OPERATIONS = ("open_session", "open_and_lock", "keepalive", "close_session", "reopen_peer_session")
@@ -37,4 +38,4 @@ class SessionRequestClient(SingleRequestClient):
             peer.proctor.describe(replace(info, version=session or info.version))
         if do == "open_and_lock":
             lock = Acquire("lock", "default", (session,), lease=session, owner=session, key=session)
-            peer.propose(lock, connection.deadline, ignore_reply)
+            peer.propose(lock, connection.deadline, ignore)

@@ -82,7 +82,8 @@ class SlowWaiter(SimClient):
         if (host := self.pick_host()) is None:
             self.world.after(RETRY_DELAY_S, self._wait, task)
             return
-        wait = self.record.add_wait(host.id, task)
+        wait = ObservedWait(host.id, task)
+        self.record.waits.append(wait)
         self.world.record("wait", host.id, task=task)
         disconnect = host.live_peer.wait(task, wait.notify)
         self.world.after(self.rng.between(0.02, 1.0), self._on_timeout, wait, disconnect)

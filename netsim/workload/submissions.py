@@ -6,7 +6,7 @@ from math import inf
 from quorate.consensus.protocol.commands import Done, Outcome, Unknown
 from quorate.netsim.checkers.core.client_record import OutboxReceipt, UniqueResponse
 from quorate.netsim.scenario.operations import OutboxParams, UniqueParams
-from quorate.netsim.workload.base import Connection, SingleRequestClient, ignore_reply
+from quorate.netsim.workload.base import Connection, SingleRequestClient
 from quorate.netsim.workload.dags import RETRY, TIMEOUT_MS, new_task
 from quorate.netsim.world.workers import HANDLER, MERGE_HANDLER, HandlerBehavior
 from quorate.scheduling.model.options import Compensation, PartitionOptions
@@ -84,10 +84,6 @@ class UniqueKeyClient(SingleRequestClient):
                 self._is_answered = True
                 self.world.after(params.repeat_after_s, SingleRequestClient.start, self)
                 if params.fails:
-                    self.world.after(params.repeat_after_s, self._retry, response.task)
+                    self.world.after(params.repeat_after_s, self.retry_once, response.task)
 
         peer.submit([task], connection.deadline, connection.track(on_response))
-
-    def _retry(self, task: TaskId) -> None:
-        if connection := self.connect():
-            connection.peer.retry(task, connection.deadline, ignore_reply)

@@ -7,7 +7,8 @@ from functools import partial
 from typing import Literal
 
 from quorate.consensus.protocol.commands import Cancel, Done, Outcome, Refused
-from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, HistoryValue
+from quorate.netsim.checkers.core.client_record import ClientHistoryEntry, HistoryValue, ObservedRead
+from quorate.netsim.linearizability.history import EventType
 from quorate.netsim.scenario.scenario import TaskFlow
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.workload.dags import build_tasks
@@ -63,7 +64,7 @@ class TaskClient(SimClient):
     def _read(self, connection: Connection, number: int, task: TaskId) -> None:
         peer, do = connection.peer, self.operation.do
         self._log(number, "invoke", None, do=do, key=self.key)
-        read = self.record.begin_read(peer.id)
+        responses_before = len(self.record.responses)
 
         def find() -> HistoryValue:
             if do == "list":
@@ -74,7 +75,7 @@ class TaskClient(SimClient):
             if index is None:
                 self._finish(number, "fail", None, "no_quorum")
             elif self._finish(number, "ok", index if do == "read" else find(), "ok"):
-                self.record.end_read(read, index, peer.machine.index)
+                self.record.reads.append(ObservedRead(peer.id, responses_before, index, peer.machine.index))
 
         connection.read(on_index)
 
@@ -111,10 +112,8 @@ class TaskClient(SimClient):
         self._log(number, kind, value, outcome=outcome, detail=value if isinstance(value, str) else "")
         return True
 
-    def _log(
-        self, number: int, kind: Literal["invoke", "ok", "fail", "info"], value: HistoryValue, **fields: str
-    ) -> None:
+    def _log(self, number: int, kind: EventType, value: HistoryValue, **fields: str) -> None:
         """Add an event to the client history, and to the trace with the given fields."""
-        self.record.history.append(ClientHistoryEntry(number, kind, self.operation.do, self.key, value, self.world.now))
+        self.record.history.append(ClientHistoryEntry(number, kind, self.operation.do, self.key, value))
         event = "invoke" if kind == "invoke" else "response"
         self.world.record(event, self._peer_id, n=number, client=self.key, **fields)

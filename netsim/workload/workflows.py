@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import (
     Cancel,
-    Claim,
     Command,
     Done,
     IdempotentCommand,
@@ -22,7 +21,7 @@ from quorate.consensus.protocol.commands import (
     SendSignal,
 )
 from quorate.consensus.replica.keys import find_update
-from quorate.consensus.replica.proposer import Reply, ignore
+from quorate.consensus.replica.proposer import Reply
 from quorate.netsim.scenario.operations import WorkflowParams, WorkflowRetry
 from quorate.netsim.workload.base import Connection, SimClient
 from quorate.netsim.world.clock import WALL_START_MS
@@ -117,16 +116,9 @@ class WorkflowClient(SimClient):
                 connection = Connection(self.shared, host, (self.operation.do, self.key))
                 send_and_record(connection, connection.track())
 
-        self.world.after(REPEAT_AFTER_S - 1.0, self._append_entry)
+        self.world.after(REPEAT_AFTER_S - 1.0, self.world.append_empty_entry, RESEND_S)
         self.world.after(REPEAT_AFTER_S, send_to_all)
         self._request(REPEAT_AFTER_S, send_and_record)
-
-    def _append_entry(self) -> None:
-        """Propose a command without an effect, because an idle cluster keeps expired records until its next entry."""
-        if leader := self.world.leader():
-            claim = Claim(leader.id, leader.replica.proposer.incarnation, ())
-            leader.replica.propose(claim, leader.now() + RESEND_S, ignore)
-            self.world.wake(leader.id)
 
     def _submit(self, connection: Connection, reply: Reply) -> None:
         params, stop_ms = self._params, max(1, round(self._params.stop_s * 1000))
@@ -166,17 +158,15 @@ class WorkflowClient(SimClient):
 
     def _after_failures(self, count: int, callback: Callable[[], None], seen: frozenset[int] = frozenset()) -> None:
         """Call a function once the client has seen a number of failures. `seen` has the `end_seq` of those so far."""
-        leader = self.world.leader()
-        task = None if leader is None else leader.find(self._task)
+        task = self.world.find_on_leader(self._task)
         if task is not None and task.state is State.FAILED:
             seen |= {task.end_seq}
         if len(seen) >= count:
             callback()
         elif task is None or task.state not in (State.SUCCEEDED, State.CANCELLED):
             has_failed = task is not None and task.state is State.FAILED
-            self.world.after(
-                OPERATOR_POLL_S if has_failed else FAILURE_POLL_S, self._after_failures, count, callback, seen
-            )
+            poll_s = OPERATOR_POLL_S if has_failed else FAILURE_POLL_S
+            self.world.after(poll_s, self._after_failures, count, callback, seen)
 
     def _plan_retry(self, retry: WorkflowRetry) -> None:
         leader = self.world.leader()
@@ -220,8 +210,7 @@ class WorkflowClient(SimClient):
     def _release_when_held(self) -> None:
         """Act as the operator for the rest of the run, because a retry can revive the workflow."""
         self.world.after(OPERATOR_POLL_S, self._release_when_held)
-        leader = self.world.leader()
-        task = None if leader is None else leader.find(self._task)
+        task = self.world.find_on_leader(self._task)
         if task is None or (task.state, task.reason) != (State.HELD, "needs_intervention"):
             return
         if connection := self.connect():
@@ -249,8 +238,7 @@ class WorkflowClient(SimClient):
 
     def _signal_after_retry(self) -> None:
         """Send all signals again when the workflow that has rejected one is retried, by whichever request."""
-        leader = self.world.leader()
-        task = None if leader is None else leader.find(self._task)
+        task = self.world.find_on_leader(self._task)
         if task is None or task.state is State.FAILED:
             self.world.after(OPERATOR_POLL_S, self._signal_after_retry)
         elif task.state not in TERMINAL_STATES:

@@ -38,7 +38,7 @@ from quorate.netsim.world.releases import FAULTY_RELEASE, FaultyPeer
 from quorate.netsim.world.timeline import Timeline, periodic
 from quorate.netsim.world.workers import NO_WORKER, FinishedAttempt, SimWorkers, StartedAttempt
 from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowLog, WorkflowWorkers
-from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, TaskId
+from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, Task, TaskId
 
 OPERATOR_POLL_S = 0.5
 STARTUP_ERRORS = (
@@ -170,11 +170,6 @@ class SimCluster(Timeline):
                 host.rates.append(1.0 + conditions.drift * (2.0 * self.stream(f"drift {host.id}").random() - 1.0))
                 host.update_clock_rate()
 
-    @property
-    def digest(self) -> str:
-        """A hash of all traced events, which is equal for identical runs."""
-        return self.trace.digest
-
     # --- Peers
 
     def running(self, peer: PeerId) -> Peer | None:
@@ -224,7 +219,7 @@ class SimCluster(Timeline):
         host = self.hosts[peer_id]
         assert host.peer is None, f"cannot start peer {peer_id}, because it is already running"
         host.boot_id += 1
-        host.failure = host.startup_error = None
+        host.startup_error = None
         try:
             self._open(host, bootstrap)
         except Killed as killed:
@@ -454,6 +449,11 @@ class SimCluster(Timeline):
         leaders = [peer for peer in self.live_peers() if peer.raft.role == "leader"]
         return max(leaders, key=lambda peer: peer.raft.term, default=None)
 
+    def find_on_leader(self, task: TaskId) -> Task | None:
+        """Return the leader's record of a task, or None if there is no leader or it does not know the task."""
+        leader = self.leader()
+        return None if leader is None else leader.find(task)
+
 
 class SimProcess:
     """The simulated I/O interfaces of one peer process.
@@ -469,7 +469,7 @@ class SimProcess:
         self.workflows = WorkflowChannel(world, world.workflows, host, write_rng, world.conditions.unknown_write_share)
         self.work: WorkerPort = world.make_work(self)
         host.disk.before_op = lambda op: self.hit(DISK_FAILPOINTS[type(op)])
-        host.disk.attach(lambda ticket: self._deliver(lambda peer: peer.on_flushed(ticket)), self._disk_failed)
+        host.disk.attach(lambda n: self._deliver(lambda peer: peer.on_flushed(n)), lambda _error: world.kill(host.id))
         host.history.restart()
         host.blobs.inbox.clear()
         self._blob_entropy = world.stream(f"blobs {host.id} {host.boot_id}")
@@ -497,10 +497,6 @@ class SimProcess:
 
     def _after_disk_delay(self, call: Callable[[], None]) -> None:
         self.world.after(self._blob_job_s * self._blob_entropy.random(), self._deliver, lambda _peer: call())
-
-    def _disk_failed(self, error: OSError) -> None:
-        self.host.failure = str(error)
-        self.world.kill(self.host.id)
 
     # --- Failpoints
 

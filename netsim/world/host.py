@@ -65,7 +65,6 @@ class SimHost:
         self.wakes_at = NEVER
         """The latest wake-up time that the peer requested."""
         self.held_inputs: list[Callable[[Peer], None]] = []
-        self.failure: str | None = None
         self.startup_error: str | None = None
         """The reason why the peer rejected its data directory at the last start."""
         self.observed = NOT_OBSERVED

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import AppendJournal, Unknown
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
+from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.scenario.operations import WorkflowAction
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.host import SimHost
@@ -394,9 +395,7 @@ class WorkflowChannel:
             send(request, on_response)
             return
         if not self.rng.with_probability(DROP_PROBABILITY):
-            self.timeline.after(
-                self.rng.random() * self.rng.choice(LATE_WRITE_S), send, request, lambda _response: None
-            )
+            self.timeline.after(self.rng.random() * self.rng.choice(LATE_WRITE_S), send, request, ignore)
         self.timeline.after(0.0, respond, Unknown("injected by scenario"))
 
 

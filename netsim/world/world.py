@@ -6,8 +6,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.consensus.protocol.commands import Claim
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
+from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.scenario.scenario import Fault
 from quorate.netsim.world.cluster import OPERATOR_POLL_S, SimCluster
 from quorate.netsim.world.faults.base import ActiveFault
@@ -85,6 +87,17 @@ class World(SimCluster):
                 self.try_start(peer_id)
         if self.conditions.spares or self.conditions.raft_only:
             self._add_missing_members()
+
+    def append_empty_entry(self, timeout_s: float) -> bool:
+        """Propose a command without an effect, because an idle cluster keeps expired records until its next entry.
+
+        Returns False if there is no leader.
+        """
+        if leader := self.leader():
+            claim = Claim(leader.id, leader.replica.proposer.incarnation, ())
+            leader.replica.propose(claim, leader.now() + timeout_s, ignore)
+            self.wake(leader.id)
+        return leader is not None
 
     def _add_missing_members(self) -> None:
         """Add each host that is not yet a cluster member to the cluster as a voter, one host at a time."""

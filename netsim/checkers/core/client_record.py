@@ -5,20 +5,17 @@ received the request.
 """
 
 from collections.abc import Callable
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from quorate.consensus.protocol.commands import Applied, Done, Outcome, OwnerRecord
+from quorate.netsim.linearizability.history import EventType
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Task, TaskId
 
 PrimitiveKey = tuple[str, str, str]
 """The (kind, namespace, name) of a lock, semaphore or election."""
-
-
-def _always_false() -> bool:
-    return False
 
 
 class FencedWrite(NamedTuple):
@@ -49,7 +46,7 @@ class ObservedAcquisition(msgspec.Struct, eq=False):
     is_finished: bool = False
     fences: list[int] = []
     """The fencing tokens that the client received in its latest acquisition, one for each lock."""
-    assumes_held: Callable[[], bool] = _always_false
+    assumes_held: Callable[[], bool] = lambda: False
     """Returns whether the client currently considers itself the holder of all requested locks."""
 
     @property
@@ -79,7 +76,7 @@ class ObservedArrival(msgspec.Struct, eq=False):
     generation: int = 0
     outcome: str = ""
     is_finished: bool = False
-    is_inside: Callable[[], bool] = _always_false
+    is_inside: Callable[[], bool] = lambda: False
     """Returns whether the client currently considers itself inside a double barrier."""
 
     def __str__(self) -> str:
@@ -87,14 +84,10 @@ class ObservedArrival(msgspec.Struct, eq=False):
 
 
 class ObservedBallot(msgspec.Struct, eq=False):
-    """The ballot of one simulated client in a vote, and the outcome that the client received.
-
-    `vote` is the ID that the cluster assigned to the vote. It is 0 until the client learns that ID.
-    """
+    """The ballot of one simulated client in a vote, and the outcome that the client received."""
 
     name: str
     voter: str
-    vote: int = 0
     outcome: str = ""
     is_finished: bool = False
 
@@ -144,11 +137,10 @@ class ClientHistoryEntry(NamedTuple):
     """
 
     process: int
-    type: Literal["invoke", "ok", "fail", "info"]
+    type: EventType
     f: str
     key: str
     value: HistoryValue
-    time: float
 
 
 class ObservedRequest(msgspec.Struct, eq=False):
@@ -178,13 +170,13 @@ class ObservedRead(msgspec.Struct, eq=False):
     """The record of one linearizable read.
 
     `responses_before` is the number of responses that clients had received when the read began. The read must see every
-    write that those responses acknowledged.
+    write that those responses acknowledged. `index` is its read index, and `applied` the replica's applied index.
     """
 
     peer: str
     responses_before: int
-    index: int = -1
-    applied: int = -1
+    index: int
+    applied: int
 
 
 class ObservedPurge(NamedTuple):
@@ -338,11 +330,6 @@ class ClientRecord:
         self.history: list[ClientHistoryEntry] = []
         """All task operations, in the order in which clients observed them."""
 
-    def add_wait(self, peer: str, task: TaskId) -> ObservedWait:
-        wait = ObservedWait(peer, task)
-        self.waits.append(wait)
-        return wait
-
     def add_request(self, peer: str, boot_id: int, do: str, key: str, deadline: float) -> ObservedRequest:
         """Record a request. `deadline` is in seconds on the peer's monotonic clock."""
         request = ObservedRequest(peer, boot_id, do, key, deadline)
@@ -354,11 +341,3 @@ class ClientRecord:
         request.response_count += 1
         request.outcome, request.index = outcome, index
         self.responses.append(request)
-
-    def begin_read(self, peer: str) -> ObservedRead:
-        return ObservedRead(peer, len(self.responses))
-
-    def end_read(self, read: ObservedRead, index: int, applied: int) -> None:
-        """Record a completed read with its read index and the replica's applied index."""
-        read.index, read.applied = index, applied
-        self.reads.append(read)

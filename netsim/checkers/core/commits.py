@@ -118,7 +118,7 @@ class CommitTracker(Invariant):
             first = committed.get(index)
             if first is None:
                 committed[index] = CommittedEntry(entry[0], entry[1], progress.term)
-            elif first[0] != entry[0] or first[1] != entry[1]:
+            elif (first.term, first.fingerprint) != entry:
                 raise self.violation(
                     f"peer {host.id} committed log entry {index} with term {entry[0]}, but a different entry with term "
                     f"{first.term} was already committed at that index"

@@ -58,7 +58,8 @@ class MergedEventLog(Invariant):
 
     pending: list[tuple[str, Sequence[IndexedEvent]]] = []
     """Events that peers have emitted since the last check."""
-    _summaries: dict[int, list[EventSummary]] = {}
+    summaries: dict[int, list[EventSummary]] = {}
+    """The events of the latest `MAX_ENTRIES` log entries that had any, by log index."""
     last_index: int = 0
     """Index of the last log entry that produced events."""
     new: list[IndexedEvent] = []
@@ -87,17 +88,13 @@ class MergedEventLog(Invariant):
                 for _, entry in groupby(events, key=attrgetter("at")):
                     self._merge(peer, list(entry))
 
-    def events_at(self, index: int) -> Sequence[EventSummary] | None:
-        """Return the event summaries of a log entry, or None if they are not retained."""
-        return self._summaries.get(index)
-
     def _merge(self, peer: str, events: Sequence[IndexedEvent]) -> None:
         index = events[0].at
         if index > self.last_index:
             self.last_index = index
-            self._summaries[index] = [summarize_event(indexed.event) for indexed in events]
-            if len(self._summaries) > MAX_ENTRIES:
-                del self._summaries[next(iter(self._summaries))]
+            self.summaries[index] = [summarize_event(indexed.event) for indexed in events]
+            if len(self.summaries) > MAX_ENTRIES:
+                del self.summaries[next(iter(self.summaries))]
             self.new.extend(events)
             for _, _, event in events:
                 if isinstance(event, TaskEvent):
@@ -107,6 +104,6 @@ class MergedEventLog(Invariant):
                 elif isinstance(event, COORDINATION_EVENT_TYPES):
                     self.has_coordination_events = True
             return
-        first = self._summaries.get(index)
+        first = self.summaries.get(index)
         if first is not None and first != [summarize_event(indexed.event) for indexed in events]:
             raise self.violation(f"peer {peer} emitted different events for log entry {index} than another peer")

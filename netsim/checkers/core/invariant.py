@@ -1,5 +1,6 @@
 """The interface through which `InvariantMonitor` runs a check."""
 
+import re
 from enum import StrEnum
 from typing import ClassVar
 
@@ -7,7 +8,6 @@ import msgspec
 
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
-import re
 
 
 class CheckTrigger(StrEnum):

@@ -38,7 +38,7 @@ def detect_busy_loop(world: World) -> None:
 
 class ReplicasConverge(Checker):
     def outstanding(self) -> str:
-        peers = [host.live_peer for host in self.world.live()]
+        peers = self.world.live_peers()
         if len(peers) != len(self.world.ids):
             down = sorted(set(self.world.ids) - {peer.id for peer in peers})
             return f"not all {len(self.world.ids)} peers are running; down: {', '.join(down)}"
@@ -55,7 +55,7 @@ class ReplicasConverge(Checker):
 
         A small lag is allowed, because timers and schedules can append entries at any moment.
         """
-        peers = [host.live_peer for host in self.world.live()]
+        peers = self.world.live_peers()
         if len(peers) != len(self.world.ids):
             super().end()
         behind = min(peers, key=lambda peer: peer.machine.index).machine
@@ -94,11 +94,11 @@ class HistoriesEqual(Checker):
         first_rows: dict[int, HistoryRow] = {}
         for host in self.world.live():
             keys: dict[tuple[str, str], Task] = {}
-            last_seq = host.live_peer.machine.end_seq
-            rows = {row.end_seq: row for row in host.history.rows_between(0, last_seq, 1 << 40)}
-            for seq in range(1, last_seq + 1):
+            machine = host.live_peer.machine
+            rows = {row.end_seq: row for row in host.history.rows_between(0, machine.end_seq, 1 << 40)}
+            for seq in range(1, machine.end_seq + 1):
                 row = rows.get(seq)
-                if host.live_peer.machine.is_purged(seq):
+                if machine.is_purged(seq):
                     if row is not None:
                         raise self.violation(
                             f"peer {host.id} still has task {_task_of(row)} in its task history (row {seq}), although "
@@ -114,9 +114,7 @@ class HistoriesEqual(Checker):
                         f"{_difference(first, row)}"
                     )
                 if isinstance(row, Task) and row.key:
-                    self._check_key(
-                        keys.get((row.namespace, row.key), row), row, host.live_peer.machine.limits.history_ms
-                    )
+                    self._check_key(keys.get((row.namespace, row.key), row), row, machine.limits.history_ms)
                     keys[row.namespace, row.key] = row
 
     def _check_key(self, earlier: Task, row: Task, retention_ms: int) -> None:

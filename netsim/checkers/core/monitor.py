@@ -40,7 +40,6 @@ class InvariantMonitor:
             trigger: [checker.step for checker in scheduled if checker.trigger in (trigger, IMPLIED.get(trigger))]
             for trigger in CheckTrigger
         }
-        self._on_every_step = self._steps[CheckTrigger.STEP]
         self._ledger_checkers = [checker for checker in checkers if isinstance(checker, LedgerChecker)]
         self._message_checkers = [checker for checker in checkers if isinstance(checker, MessageChecker)]
         self._next_periodic_at = dict.fromkeys(world.ids, 0.0)
@@ -51,7 +50,7 @@ class InvariantMonitor:
             world.network.send_watchers.append(self._on_send)
 
     def _step(self, host: SimHost) -> None:
-        for step in self._on_every_step:
+        for step in self._steps[CheckTrigger.STEP]:
             step(host)
         progress, event_log = self._progress, self._event_log
         if host.changed or event_log.pending:

@@ -136,7 +136,6 @@ class VoteClient(CoordinationClient):
             self._ballot.is_finished = True
             return
         number, state = response.outcome.value
-        self._ballot.vote = int(number)
         if state != "open":
             self._on_outcome(state, [])
         elif response.connection.is_open:

@@ -11,15 +11,10 @@ STALL_BEFORE_RESET_S = (0.05, 0.3)
 
 
 def partition(fault: ActiveFault, max_links: int | None = None) -> None:
-    """Block all traffic between the two sides."""
+    """Block all traffic between the two sides, or only on the first `max_links` links."""
     for link in fault.links()[:max_links]:
         _block(fault, link.source, link.target)
         _block(fault, link.target, link.source)
-
-
-def partial_partition(fault: ActiveFault) -> None:
-    """Block traffic between two peers, while the other peers can still reach both."""
-    partition(fault, max_links=1)
 
 
 def one_way_partition(fault: ActiveFault) -> None:

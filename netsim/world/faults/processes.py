@@ -159,12 +159,11 @@ def campaign(fault: ActiveFault) -> None:
     Unlike a timeout, this replaces a leader while its flushes and messages are still in flight.
     """
     rafts = [peer.raft for peer in fault.live_peers()]
-    if followers := [(raft, raft.leader) for raft in rafts if raft.role == "follower" and raft.leader is not None]:
-        raft, leader = max(
-            followers, key=lambda pair: (pair[0].log.last_term, pair[0].last_index + 2 * fault.rng.random())
-        )
+    if followers := [raft for raft in rafts if raft.role == "follower" and raft.leader is not None]:
+        raft = max(followers, key=lambda each: (each.log.last_term, each.last_index + 2 * fault.rng.random()))
+        assert raft.leader is not None
         fault.world.wake(raft.me)
-        raft.receive(leader, TimeoutNow(raft.term))
+        raft.receive(raft.leader, TimeoutNow(raft.term))
         fault.took_effect = True
 
 

@@ -84,7 +84,7 @@ _on_cluster = partial(FaultKind, is_cluster_wide=True)
 
 FAULT_KINDS: dict[str, FaultKind] = {
     "partition": _on_links(links.partition, (0.3, 3.0)),
-    "partial": _on_links(links.partial_partition, (0.3, 3.0)),
+    "partial": _on_links(partial(links.partition, max_links=1), (0.3, 3.0)),
     "one_way": _on_links(links.one_way_partition, (0.3, 3.0)),
     "drop": _on_links(links.reset),
     "half_open": _on_links(links.half_open, (0.2, 2.0)),

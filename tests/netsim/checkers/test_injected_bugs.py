@@ -10,7 +10,7 @@ import pytest
 
 from quorate.consensus.protocol.commands import Done
 from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS, WORKFLOW_CHECKERS
-from quorate.netsim.checkers.core.client_record import ClientRecord
+from quorate.netsim.checkers.core.client_record import ClientRecord, ObservedRead
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.checkers.requests import ReadsSeeAcknowledged
@@ -184,7 +184,6 @@ def test_checker_detects_stale_read_served_by_lagging_replica() -> None:
     assert isinstance(checker, ReadsSeeAcknowledged)
     checker.event_log.accepted[TaskId("T")] = 7
     record.add_response(record.add_request("a", 1, "submit", "k", 1.0), Done(["T"]), 7)
-    read = record.begin_read("b")
-    record.end_read(read, 9, 6)
+    record.reads.append(ObservedRead("b", responses_before=1, index=9, applied=6))
     with pytest.raises(Violation, match="served at applied index 6, but log entry 7 was already acknowledged"):
         checker.end()
