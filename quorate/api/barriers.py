@@ -284,9 +284,7 @@ _BARRIER: Final = Resource("/v1/barriers/{name}", "barrier_", NamespaceQuery)
 _VOTE: Final = Resource("/v1/votes/{name}", "vote_", NamespaceQuery)
 
 LIST: Final = read("/v1/barriers", "barriers", "List the barriers in use", BarrierListInfo, ListingQuery)
-GET: Final = read(
-    "/v1/barriers/{name}", "barrier", "Get the state and arrivals of a barrier", BarrierInfo, NamespaceReadQuery
-)
+GET: Final = _BARRIER.get("barrier", "Get the state and arrivals of a barrier", BarrierInfo, NamespaceReadQuery)
 RELEASE: Final = _BARRIER.action(
     "release",
     "Force a barrier to release its waiting parties or to fail them",
@@ -334,11 +332,6 @@ CLOSE_VOTE: Final = _VOTE.action(
     headers=WAIT_HEADERS,
 )
 LIST_VOTES: Final = read("/v1/votes", "votes", "List open and recently decided votes", VoteListInfo, PrefixQuery)
-GET_VOTE: Final = read(
-    "/v1/votes/{name}",
-    "vote",
-    "Get a vote, optionally waiting for the decision",
-    VoteInfo,
-    VoteQuery,
-    headers=WAIT_HEADERS,
+GET_VOTE: Final = _VOTE.get(
+    "vote", "Get a vote, optionally waiting for the decision", VoteInfo, VoteQuery, headers=WAIT_HEADERS
 )

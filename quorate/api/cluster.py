@@ -429,8 +429,7 @@ BACKUP: Final = read(
     content_type="application/octet-stream",
     response_headers=("Content-Disposition",),
 )
-READYZ: Final = Endpoint(
-    "GET",
+READYZ: Final = read_local(
     "/readyz",
     "readyz",
     "Check that this peer is ready to serve requests",
@@ -439,7 +438,6 @@ READYZ: Final = Endpoint(
     content_type="text/plain",
     variants=(ResponseVariant(503, "text/plain", "A check failed; the body lists every check"),),
     query=HealthCheckQuery,
-    headers=(),
     public=True,
 )
 LIVEZ: Final = replace(

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from quorate.api.cluster import ADDRESS, PEER_ID_PATTERN
-from quorate.api.endpoint import IDEMPOTENT, Endpoint, delete, post, read
+from quorate.api.endpoint import IDEMPOTENT, Endpoint, delete, post, read, read_local
 from quorate.api.types import PATTERN_END, integer_range, matching
 
 _Token = Annotated[str, matching("([a-z0-9][a-z0-9-]{0,30}|[0-9a-f]{64})", "a token name or a SHA-256 hash in hex")]
@@ -246,15 +246,13 @@ LIST_JOIN_TOKENS: Final = read(
     permission="admin",
 )
 REVOKE_JOIN_TOKEN: Final = delete("/v1/cluster/join-tokens/{id}", "join_token_revoke", "Revoke a join token", "admin")
-AUTHORITIES: Final = Endpoint(
-    "GET",
+AUTHORITIES: Final = read_local(
     "/v1/cluster/authorities",
     "authorities",
     "Get the cluster's CA certificates (PEM)",
     bytes,
     permission=None,
     content_type="application/x-pem-file",
-    headers=(),
     public=True,
 )
 JOIN: Final = Endpoint(

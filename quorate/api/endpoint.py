@@ -219,26 +219,18 @@ def post(
     return Endpoint("POST", path, name, summary, response, permission=permission, requests=requests, **options)
 
 
-def put(
-    path: str, name: str, summary: str, permission: Permission, body: Body, response: type[T], **options: Any
-) -> Endpoint[T]:
-    """Declare a `PUT` endpoint."""
-    requests = (body,) if body else ()
-    return Endpoint("PUT", path, name, summary, response, permission=permission, requests=requests, **options)
-
-
 def delete(path: str, name: str, summary: str, permission: Permission, **options: Any) -> Endpoint[bytes]:
     """Declare a `DELETE` endpoint whose response is empty."""
     return Endpoint("DELETE", path, name, summary, bytes, permission=permission, **options)
 
 
 class Resource(NamedTuple):
-    """Declares the endpoints below the path of one object, such as `/v1/locks/{name}/renew`.
+    """Declares the endpoints at and below the path of one object, such as `/v1/locks/{name}/renew`.
 
     Attributes:
         path: Path of the object.
-        prefix: Start of each operation name, which ends with the last segment of the path, as in `lock_renew`.
-        query: Query of the actions.
+        prefix: Start of the name of each view and action, which ends with its last path segment, as in `lock_renew`.
+        query: Query of the endpoints that change the object.
         namespaced: See `Endpoint`.
     """
 
@@ -247,9 +239,30 @@ class Resource(NamedTuple):
     query: type[Query] = Query
     namespaced: bool = False
 
-    def view(self, segment: str, summary: str, response: type[T], query: type[Query] = ReadQuery) -> Endpoint[T]:
-        """Declare a `GET` endpoint that needs the `read` permission."""
-        return read(*self._locate(segment), summary, response, query, namespaced=self.namespaced)
+    def get(
+        self, name: str, summary: str, response: type[T], query: type[Query] = ReadQuery, **options: Any
+    ) -> Endpoint[T]:
+        """Declare the `GET` endpoint of the object itself."""
+        return read(self.path, name, summary, response, query, namespaced=self.namespaced, **options)
+
+    def put(
+        self, name: str, summary: str, permission: Permission, body: Body, response: type[T], **options: Any
+    ) -> Endpoint[T]:
+        """Declare the `PUT` endpoint that creates or replaces the object."""
+        options.setdefault("query", self.query)
+        options["requests"] = (body,) if body else ()
+        options["namespaced"] = self.namespaced
+        return Endpoint("PUT", self.path, name, summary, response, permission=permission, **options)
+
+    def delete(self, name: str, summary: str, permission: Permission, **options: Any) -> Endpoint[bytes]:
+        """Declare the `DELETE` endpoint of the object."""
+        return delete(self.path, name, summary, permission, query=self.query, namespaced=self.namespaced, **options)
+
+    def view(
+        self, segment: str, summary: str, response: type[T], query: type[Query] = ReadQuery, **options: Any
+    ) -> Endpoint[T]:
+        """Declare a `GET` endpoint below the object, which needs the `read` permission."""
+        return read(*self._locate(segment), summary, response, query, namespaced=self.namespaced, **options)
 
     def action(
         self, segment: str, summary: str, permission: Permission, body: Body, response: type[T], **options: Any

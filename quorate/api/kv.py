@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import KEY_HEADERS, delete, post, put, read
+from quorate.api.endpoint import KEY_HEADERS, Resource, read
 from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PrefixQuery
 from quorate.api.types import SessionId
 from quorate.scheduling.model.effects import COUNTER_MAX
@@ -97,17 +97,17 @@ class PutValueQuery(NamespaceQuery, kw_only=True):
     session: SessionId | None = None
 
 
+_ENTRY: Final = Resource("/v1/kv/{key}", "kv_", NamespaceQuery)
+
 LIST: Final = read("/v1/kv", "kv_list", "List key-value entries", KeyValueListInfo, PrefixQuery)
-GET: Final = read(
-    "/v1/kv/{key}",
+GET: Final = _ENTRY.get(
     "kv_get",
     "Get a key-value entry; the ETag is its version",
     KeyValueInfo,
     NamespaceReadQuery,
     response_headers=("ETag",),
 )
-PUT: Final = put(
-    "/v1/kv/{key}",
+PUT: Final = _ENTRY.put(
     "kv_put",
     "Store the JSON request body under a key",
     "submit",
@@ -118,22 +118,15 @@ PUT: Final = put(
     response_headers=("ETag",),
     headers=("If-Match", "If-None-Match", *KEY_HEADERS),
 )
-INCREMENT: Final = post(
-    "/v1/kv/{key}/increment",
-    "kv_increment",
+INCREMENT: Final = _ENTRY.action(
+    "increment",
     "Increment a counter atomically",
     "submit",
     IncrementRequest,
     CounterInfo,
     body_required=True,
-    query=NamespaceQuery,
     headers=KEY_HEADERS,
 )
-DELETE: Final = delete(
-    "/v1/kv/{key}",
-    "kv_delete",
-    "Delete a key",
-    "submit",
-    query=NamespaceQuery,
-    headers=("If-Match", "If-None-Match", *KEY_HEADERS),
+DELETE: Final = _ENTRY.delete(
+    "kv_delete", "Delete a key", "submit", headers=("If-Match", "If-None-Match", *KEY_HEADERS)
 )

@@ -369,7 +369,7 @@ class ElectionListQuery(LockListQuery, kw_only=True):
 _LOCK: Final = Resource("/v1/locks/{name}", "lock_", LockQuery)
 
 LIST: Final = read("/v1/locks", "locks", "List the locks in use", PrimitiveListInfo, LockListQuery)
-GET: Final = read("/v1/locks/{name}", "lock", "Get the holders and waiters", PrimitiveInfo, LockReadQuery)
+GET: Final = _LOCK.get("lock", "Get the holders and waiters", PrimitiveInfo, LockReadQuery)
 ACQUIRE: Final = Endpoint(
     "POST",
     "/v1/locks/{name}/acquire",

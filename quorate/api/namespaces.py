@@ -10,8 +10,7 @@ from msgspec import Meta
 from quorate.api.endpoint import (
     IDEMPOTENT,
     TIMEOUT_HEADERS,
-    delete,
-    put,
+    Resource,
     read,
 )
 from quorate.api.parameters import FilteredPageQuery, PageQuery
@@ -214,6 +213,9 @@ class ConfigListInfo(msgspec.Struct):
     configs: list[ConfigInfo]
 
 
+_NAMESPACE: Final = Resource("/v1/namespaces/{name}")
+_CONFIG: Final = Resource("/v1/configs/{name}")
+
 LIST: Final = read(
     "/v1/namespaces",
     "namespaces",
@@ -225,20 +227,11 @@ LIST: Final = read(
 GET: Final = read(
     "/v1/namespaces/{name}", "namespace", "Get the settings and usage of a namespace", NamespaceInfo, namespaced=True
 )
-PUT: Final = put(
-    "/v1/namespaces/{name}",
-    "namespace_set",
-    "Replace the settings of a namespace",
-    "admin",
-    NamespaceRequest,
-    NamespaceInfo,
+PUT: Final = _NAMESPACE.put(
+    "namespace_set", "Replace the settings of a namespace", "admin", NamespaceRequest, NamespaceInfo
 )
-RESET: Final = delete(
-    "/v1/namespaces/{name}",
-    "namespace_reset",
-    "Reset a namespace to weight 1 and no quotas, keeping its tasks",
-    "admin",
-    retry=IDEMPOTENT,
+RESET: Final = _NAMESPACE.delete(
+    "namespace_reset", "Reset a namespace to weight 1 and no quotas, keeping its tasks", "admin", retry=IDEMPOTENT
 )
 LIST_QUEUES: Final = read(
     "/v1/queues", "queues", "List queues with their unfinished tasks by state", QueueListInfo, FilteredPageQuery
@@ -247,8 +240,7 @@ LIST_CONFIGS: Final = read("/v1/configs", "configs", "List task configs", Config
 GET_CONFIG: Final = read(
     "/v1/configs/{name}", "config", "Get a task config", ConfigInfo, response_headers=("ETag",), namespaced=True
 )
-PUT_CONFIG: Final = put(
-    "/v1/configs/{name}",
+PUT_CONFIG: Final = _CONFIG.put(
     "config_put",
     "Create or replace a task config; existing tasks are not affected",
     "operate",
@@ -257,6 +249,6 @@ PUT_CONFIG: Final = put(
     response_headers=("ETag",),
     headers=("If-Match", "If-None-Match", *TIMEOUT_HEADERS),
 )
-DELETE_CONFIG: Final = delete(
-    "/v1/configs/{name}", "config_delete", "Delete a task config; existing tasks are not affected", "operate"
+DELETE_CONFIG: Final = _CONFIG.delete(
+    "config_delete", "Delete a task config; existing tasks are not affected", "operate"
 )

@@ -5,7 +5,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import IDEMPOTENT, delete, post, read, read_local
+from quorate.api.endpoint import IDEMPOTENT, Resource, delete, read, read_local
 from quorate.api.parameters import FilteredPageQuery, PageQuery, PageSize, Query, RecordNumber
 from quorate.api.tasks import ErrorInfo
 from quorate.api.types import DEFAULT_PAGE_SIZE, HandlerName
@@ -272,6 +272,8 @@ class OutboxQuery(Query, kw_only=True):
     cursor: str | None = None
 
 
+_CONFLICT: Final = Resource("/v1/conflicts/{number}", "conflict_", namespaced=True)
+
 LIST: Final = read(
     "/v1/reconciliations",
     "reconciliations",
@@ -292,22 +294,18 @@ LIST_CONFLICTS: Final = read(
     ConflictListInfo,
     ConflictQuery,
 )
-GET_CONFLICT: Final = read(
-    "/v1/conflicts/{number}",
+GET_CONFLICT: Final = _CONFLICT.get(
     "conflict",
     "Get what each side of a network partition did with a task, and how the conflict is resolved",
     ConflictInfo,
-    namespaced=True,
 )
-RESOLVE_CONFLICT: Final = post(
-    "/v1/conflicts/{number}/resolve",
-    "conflict_resolve",
+RESOLVE_CONFLICT: Final = _CONFLICT.action(
+    "resolve",
     "Choose the outcome of a task that both sides of a network partition handled",
     "operate",
     ResolveRequest,
     ConflictInfo,
     retry=IDEMPOTENT,
-    namespaced=True,
 )
 LIST_OUTBOX: Final = read_local(
     "/v1/outbox", "outbox", "List the entries in this peer's outbox", OutboxInfo, OutboxQuery, namespaced=True

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from quorate.api.endpoint import IDEMPOTENT, Resource, delete, put, read
+from quorate.api.endpoint import IDEMPOTENT, Resource, read
 from quorate.api.types import Identifier, Reason, integer_range, matching, seconds_range
 from quorate.scheduling.model.limits import MAX_ROLLOUT_TARGETS
 from quorate.scheduling.model.rollout import VERSION_DESCRIPTION, VERSION_PATTERN, RolloutKind
@@ -158,10 +158,8 @@ class RolloutListInfo(msgspec.Struct):
 _ROLLOUT: Final = Resource("/v1/rollouts/{name}", "rollout_")
 
 LIST: Final = read("/v1/rollouts", "rollouts", "List rollouts", RolloutListInfo)
-GET: Final = read("/v1/rollouts/{name}", "rollout", "Get a rollout with statistics for both variants", RolloutInfo)
-PUT: Final = put(
-    "/v1/rollouts/{name}", "rollout_set", "Start or update a rollout", "operate", RolloutRequest, RolloutInfo
-)
+GET: Final = _ROLLOUT.get("rollout", "Get a rollout with statistics for both variants", RolloutInfo)
+PUT: Final = _ROLLOUT.put("rollout_set", "Start or update a rollout", "operate", RolloutRequest, RolloutInfo)
 PROMOTE: Final = _ROLLOUT.action(
     "promote", "Switch all tasks to the new variant", "operate", RolloutDecisionRequest, RolloutInfo, retry=IDEMPOTENT
 )
@@ -173,8 +171,7 @@ ROLL_BACK: Final = _ROLLOUT.action(
     RolloutInfo,
     retry=IDEMPOTENT,
 )
-DELETE: Final = delete(
-    "/v1/rollouts/{name}",
+DELETE: Final = _ROLLOUT.delete(
     "rollout_delete",
     "Delete a rollout, so that each peer uses its own default version of the handler, plugin or flag",
     "operate",

@@ -12,8 +12,6 @@ from quorate.api.endpoint import (
     KEY_HEADERS,
     Resource,
     ResponseVariant,
-    delete,
-    put,
     read,
 )
 from quorate.api.parameters import NamespaceQuery, NamespaceReadQuery, PageSize, ReadQuery
@@ -201,24 +199,17 @@ class OccurrenceQuery(NamespaceReadQuery, kw_only=True):
 _SCHEDULE: Final = Resource("/v1/schedules/{name}", "schedule_", NamespaceQuery)
 
 LIST: Final = read("/v1/schedules", "schedules", "List schedules", ScheduleListInfo, ScheduleListQuery)
-GET: Final = read("/v1/schedules/{name}", "schedule", "Get a schedule", ScheduleInfo, OccurrenceQuery)
-PUT: Final = put(
-    "/v1/schedules/{name}",
+GET: Final = _SCHEDULE.get("schedule", "Get a schedule", ScheduleInfo, OccurrenceQuery)
+PUT: Final = _SCHEDULE.put(
     "schedule_set",
     "Create (201) or replace (200) a schedule",
     "submit",
     ScheduleRequest,
     ScheduleInfo,
     variants=(ResponseVariant(201, JSON, "The schedule was created", (ScheduleInfo,)),),
-    query=NamespaceQuery,
 )
-DELETE: Final = delete(
-    "/v1/schedules/{name}",
-    "schedule_delete",
-    "Delete a schedule; its unfinished tasks continue",
-    "submit",
-    retry=IDEMPOTENT,
-    query=NamespaceQuery,
+DELETE: Final = _SCHEDULE.delete(
+    "schedule_delete", "Delete a schedule; its unfinished tasks continue", "submit", retry=IDEMPOTENT
 )
 PAUSE: Final = _SCHEDULE.action("pause", "Pause a schedule", "operate", EmptyRequest, ScheduleInfo, retry=IDEMPOTENT)
 RESUME: Final = _SCHEDULE.action(

@@ -10,9 +10,7 @@ from quorate.api.endpoint import (
     KEY_HEADERS,
     NDJSON,
     Resource,
-    delete,
     post,
-    read,
 )
 from quorate.api.parameters import Query
 from quorate.api.types import (
@@ -178,13 +176,7 @@ OPEN: Final = post(
     query=SessionQuery,
     headers=KEY_HEADERS,
 )
-GET: Final = read(
-    "/v1/sessions/{id}",
-    "session",
-    "Get a session and the locks that it holds or waits for",
-    SessionDetailInfo,
-    namespaced=True,
-)
+GET: Final = _SESSION.get("session", "Get a session and the locks that it holds or waits for", SessionDetailInfo)
 RENEW: Final = _SESSION.action("renew", "Renew a session", "submit", EmptyRequest, SessionInfo, retry=IDEMPOTENT)
 ACQUIRE: Final = _SESSION.action(
     "acquire",
@@ -195,11 +187,6 @@ ACQUIRE: Final = _SESSION.action(
     retry=IDEMPOTENT,
     content_type=NDJSON,
 )
-CLOSE: Final = delete(
-    "/v1/sessions/{id}",
-    "session_close",
-    "Close a session and release everything that it holds",
-    "submit",
-    retry=IDEMPOTENT,
-    namespaced=True,
+CLOSE: Final = _SESSION.delete(
+    "session_close", "Close a session and release everything that it holds", "submit", retry=IDEMPOTENT
 )

@@ -978,14 +978,8 @@ WAIT: Final = post(
     other_responses=(MissingTaskInfo,),
     namespaced=True,
 )
-GET: Final = read(
-    "/v1/tasks/{id}",
-    "get",
-    "Get a task, optionally waiting for it to finish",
-    TaskInfo,
-    TaskQuery,
-    headers=(LINKS_HEADER, *WAIT_HEADERS),
-    namespaced=True,
+GET: Final = TASK.get(
+    "get", "Get a task, optionally waiting for it to finish", TaskInfo, TaskQuery, headers=(LINKS_HEADER, *WAIT_HEADERS)
 )
 EXISTS: Final = Endpoint(
     "HEAD",

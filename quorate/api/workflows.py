@@ -5,7 +5,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from quorate.api.endpoint import KEY_HEADERS, WAIT_HEADERS, post, read
+from quorate.api.endpoint import KEY_HEADERS, WAIT_HEADERS, post
 from quorate.api.parameters import PageQuery, ReadQuery, RecordNumber, SignalName
 from quorate.api.tasks import TASK, ErrorInfo, PublishedValueInfo, TaskInfo
 from quorate.api.types import Key, WaitSeconds
@@ -234,23 +234,19 @@ UPDATE: Final = post(
     may_be_pending=True,
     namespaced=True,
 )
-REPLY: Final = read(
-    "/v1/tasks/{id}/reply",
+REPLY: Final = TASK.view(
     "reply",
     "Get the reply to an update, optionally waiting for it",
     UpdateInfo,
     ReplyQuery,
     headers=WAIT_HEADERS,
     may_be_pending=True,
-    namespaced=True,
 )
 JOURNAL: Final = TASK.view("journal", "Get the journal of a workflow", JournalInfo, PageQuery)
-PUBLISHED: Final = read(
-    "/v1/tasks/{id}/published",
+PUBLISHED: Final = TASK.view(
     "published",
     "Get the published values of a workflow, optionally waiting for a change",
     PublishedInfo,
     PublishedQuery,
     headers=WAIT_HEADERS,
-    namespaced=True,
 )
