@@ -67,7 +67,7 @@ class AsyncHandle(HandleBase[R]):
         super().__init__(task, key, converter)
         self._core = core
 
-    async def result(self, timeout: Duration | None = None) -> R:  # noqa: ASYNC109  # as in concurrent.futures
+    async def result(self, timeout: Duration | None = None) -> R:
         """Wait for the task to finish and return its result. See `Handle.result`."""
         timeout_s = to_seconds(timeout)
         now = self._core.backend.now
@@ -78,7 +78,7 @@ class AsyncHandle(HandleBase[R]):
             info = await self._call(lambda core, _: load_result(core.transport, ended, left_s))
         return cast(R, task_result(info, self._converter))
 
-    async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:  # noqa: ASYNC109
+    async def exception(self, timeout: Duration | None = None) -> TaskFailedError | TaskCancelledError | None:
         """Wait for the task to finish and return its error instead of raising it. See `Handle.exception`."""
         return task_error(await self._wait(to_seconds(timeout)))
 
@@ -115,26 +115,14 @@ class AsyncHandle(HandleBase[R]):
 
     @overload
     async def read(
-        self,
-        published: TypedPublished[T],
-        *,
-        after: int | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109
+        self, published: TypedPublished[T], *, after: int | None = None, timeout: Duration | None = None
     ) -> PublishedValue[T]: ...
     @overload
     async def read(
-        self,
-        published: str,
-        *,
-        after: int | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109
+        self, published: str, *, after: int | None = None, timeout: Duration | None = None
     ) -> PublishedValue[Any]: ...
     async def read(
-        self,
-        published: TypedPublished[T] | str,
-        *,
-        after: int | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109
+        self, published: TypedPublished[T] | str, *, after: int | None = None, timeout: Duration | None = None
     ) -> PublishedValue[T]:
         """Read a value that the workflow has published, or wait until it changes. See `Handle.read`."""
         return await self._call(lambda core, task: read_value(core, task, published, after, to_seconds(timeout)))
@@ -145,7 +133,7 @@ class AsyncHandle(HandleBase[R]):
         value: V_contra | None = None,
         *,
         key: str = "",
-        timeout: Duration | None = None,  # noqa: ASYNC109
+        timeout: Duration | None = None,
     ) -> T:
         """Send an update to the workflow, and wait for its reply. See `Client.update`."""
         return cast(T, await self._call(lambda core, task: core.update(task, update, value, key, to_seconds(timeout))))
@@ -172,7 +160,7 @@ class AsyncHandle(HandleBase[R]):
             self._id = (await self._core.transport.call(GET, self._id)).id
         return self.id
 
-    async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+    async def _wait(self, timeout: float | None) -> TaskInfo:
         """Return the finished task, from the cache, a request of its own or a shared poll."""
         # A cached failure may be outdated, because any process can retry the task.
         if (self._ended_info or self._future) and self._has_unconfirmed_failure(self._core):
@@ -229,8 +217,7 @@ async def _start_waiting(
 
 
 async def as_completed(
-    handles: Iterable[AsyncHandle[R]],
-    timeout: Duration | None = None,  # noqa: ASYNC109  # as in concurrent.futures
+    handles: Iterable[AsyncHandle[R]], timeout: Duration | None = None
 ) -> AsyncIterator[AsyncHandle[R]]:
     """Iterate over handles in the order in which their tasks finish. See `quorate.as_completed`."""
     timeout = to_seconds(timeout)
@@ -257,7 +244,7 @@ async def as_completed(
             future.remove_done_callback(callback)
 
 
-async def gather(handles: Iterable[AsyncHandle[R]], timeout: Duration | None = None) -> list[R]:  # noqa: ASYNC109
+async def gather(handles: Iterable[AsyncHandle[R]], timeout: Duration | None = None) -> list[R]:
     """Wait for several tasks and return their results in order. See `quorate.gather`."""
     pending, deadline = await _start_waiting(handles, to_seconds(timeout))
     loop = asyncio.get_running_loop()

@@ -18,6 +18,7 @@ from quorate.client.default_handles import CheckedHandle, ThreadedHandle
 from quorate.client.handle import Handle
 from quorate.client.pipelining import Operation, find_pipeline, flush_pipeline_async
 from quorate.client.protocol.messages import namespace_of
+from quorate.client.protocol.settings import find_default_endpoints
 from quorate.client.protocol.tasks import FindOptions
 from quorate.client.runner import BlockingRunner, Run
 from quorate.client.sync import Client
@@ -25,7 +26,6 @@ from quorate.client.threads import call_cancellably, call_in_thread
 from quorate.client.transactional.handles import AsyncTransactionalHandle, ImplicitTransactions, TransactionalHandle
 from quorate.connections.callers import EMBEDDED_PEERS, TEST_MODES
 from quorate.connections.django_settings import find_django_settings
-from quorate.connections.unix import locate_peer
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration
 from quorate.platforms import LAZY_IMPORT_LOCK
@@ -93,18 +93,7 @@ def find_client() -> tuple[Client, Mapping[str, str]]:
         return from_django
     if (simulated := find_test_client()) is not None:
         return simulated, {}
-    return _find_environment_client(), {}
-
-
-def _find_environment_client() -> Client:
-    """Return the client of a process that has not configured one. It is replaced if its endpoints change."""
-    if endpoints := os.environ.get("QUORATE_ENDPOINTS"):
-        return _create_client(endpoints, None)
-    for peer in EMBEDDED_PEERS[-1:]:  # The newest peer of this process, if there is one.
-        return _create_client(peer.endpoints, peer.ca)
-    if data := os.environ.get("QUORATE_DATA"):
-        return _create_client((locate_peer(data),), None)
-    return _create_client(None, None)
+    return _create_client(*find_default_endpoints(os.environ)), {}
 
 
 def find_runner() -> BlockingRunner:
@@ -123,8 +112,9 @@ def list_configured_middleware() -> tuple[Hook, ...]:
 
 
 @functools.lru_cache(maxsize=1)
-def _create_client(endpoints: str | tuple[str, ...] | None, ca: str | None) -> Client:
-    return Client(endpoints, ca=ca)
+def _create_client(endpoints: str | tuple[str, ...], ca: str) -> Client:
+    """Return the client of a process that has not configured one. It is replaced if its endpoints change."""
+    return Client(endpoints, ca=ca or None)
 
 
 def register_django_finder(finder: ClientFinder) -> None:

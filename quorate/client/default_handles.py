@@ -59,7 +59,7 @@ class ThreadedHandle(AsyncHandle[T]):
     async def _call(self, operation: Callable[[ClientCore, str], Coroutine[Any, Any, R]]) -> R:
         return await call_cancellably(self._handle._runner, lambda run: self._handle._call(operation, run))
 
-    async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+    async def _wait(self, timeout: float | None) -> TaskInfo:
         if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
             return self._handle._wait(timeout)
         return check_handler(await super()._wait(timeout), self._converter)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 from quorate.api.tasks import CANCEL, TaskCancelRequest, TaskInfo
 from quorate.client.handle import Handle, watch_all
 from quorate.client.protocol.responses import task_result
-from quorate.client.protocol.tasks import RequestFactory, TaskOptions, TypedHandler, build_task_request
+from quorate.client.protocol.tasks import TaskOptions, TypedHandler, build_task_request
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.errors import ConflictError, QuorateError
 from quorate.scheduling.model.task import State
@@ -137,8 +137,6 @@ class Executor(BaseExecutor):
     ) -> TaskFuture[R]: ...
     @overload
     def submit(self, fn: TypedHandler[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]: ...
-    @overload
-    def submit(self, fn: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[Any]: ...
     @overload
     def submit(self, fn: str | functools.partial[Any], /, *args: Any, **kwargs: Any) -> TaskFuture[Any]: ...
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> TaskFuture[Any]:

@@ -59,12 +59,12 @@ class StandbySettings(Struct, frozen=True):
         """
         return self.liveness_check_interval - ELECTION_ALLOWANCE_S
 
-    def stop_policy(self, grace_s: float | None = None) -> StopPolicy:
+    def stop_policy(self) -> StopPolicy:
         """Return the SIGTERM and SIGKILL timing for the supervised command.
 
-        Raise `ValueError` if the grace period `grace_s` would let the command outlive its lease.
+        Raise `ValueError` if the heartbeats are too rare to stop the command within its lease.
         """
-        return StopPolicy.for_session(self.ttl_s, self.heartbeat_frequency, grace_s)
+        return StopPolicy.for_session(self.ttl_s, self.heartbeat_frequency)
 
 
 def read_settings(path: Path, overrides: Mapping[str, object] = MappingProxyType({})) -> StandbySettings:

@@ -20,7 +20,7 @@ import msgspec
 from quorate.api import tasks as tasks_api
 from quorate.api.tasks import TaskInfo
 from quorate.client.default import simulated_clusters
-from quorate.client.protocol.tasks import RequestFactory, TypedHandler
+from quorate.client.protocol.tasks import TypedHandler
 from quorate.client.sync import Client
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import PeerDescriptor
@@ -311,8 +311,6 @@ class Cluster(SimulatedClient):
     def run(self, handler: TypedHandler[P, Coroutine[Any, Any, R]], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
     @overload
     def run(self, handler: TypedHandler[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
-    @overload
-    def run(self, handler: RequestFactory[P], /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
     @overload
     def run(self, handler: str | Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Any: ...
     def run(self, target: Any, /, *args: Any, **kwargs: Any) -> Any:

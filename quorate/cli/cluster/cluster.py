@@ -111,9 +111,7 @@ def resume(connection: CliConnection, kind: PauseScope, name: str) -> None:
     connection.output.record({"kind": kind, "name": name, "paused": False})
 
 
-@click.command(
-    cls=ClientCommand,
-)
+@click.command(cls=ClientCommand)
 def list_pauses(connection: CliConnection) -> None:
     """List active pauses and their reasons."""
     connection.output.rows(PAUSE_COLUMNS, connection.client().operations.pauses())

@@ -78,9 +78,7 @@ def _take_sample(client: Client) -> ClusterSample:
     return ClusterSample(cluster, sorted(found, key=lambda task: (task.started_at or _LATEST, task.id)))
 
 
-@click.command(
-    cls=ClientCommand,
-)
+@click.command(cls=ClientCommand)
 @click.option("--interval", type=Seconds(0.1, 3600), default=2.0, help="Time between refreshes.")
 @click.option("--iterations", type=click.IntRange(1), help="Number of refreshes (default: 1 unless on a terminal).")
 def top(connection: CliConnection, interval: float, iterations: int | None) -> None:

@@ -9,7 +9,7 @@ import click
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import OUTPUT, resolve_output
-from quorate.cli.common.output import Output
+from quorate.cli.common.output import Output, format_value
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -63,17 +63,16 @@ def check(file: BinaryIO, model: str, seconds: float, output: str | None) -> int
     from quorate.netsim.linearizability import MODELS, SearchBudget, check
     from quorate.netsim.linearizability.history import MalformedHistoryError, read_history
 
+    name = getattr(file, "name", "standard input")
     try:
         operations = read_history(file, MODELS[model])
     except MalformedHistoryError as error:
         raise CommandError(
-            f"{getattr(file, 'name', 'standard input')}, line {error.position}, {error.field}: {error.text}.",
+            f"{name}, line {error.position}, {error.field}: {error.text}.",
             "Run `quorate netsim check --help` to see the history format.",
-            ExitCode.REJECTED,
         ) from error
     if not operations:
-        name = getattr(file, "name", "standard input")
-        raise CommandError(f"{name} contains no operations.", "Nothing was checked.", ExitCode.REJECTED)
+        raise CommandError(f"{name} contains no operations.", "Nothing was checked.")
     verdict = check(operations, MODELS[model], SearchBudget(seconds=seconds))
     _print(verdict, operations, resolve_output(output))
     return _CODES[verdict.result]
@@ -87,4 +86,4 @@ def _print(verdict: LinearizabilityVerdict, operations: Sequence[HistoryOperatio
         output.document(verdict_to_json(verdict, returns))
         return
     for line in format_verdict(verdict, returns):
-        click.echo("".join(char if char.isprintable() else " " for char in line))
+        click.echo(format_value(line))

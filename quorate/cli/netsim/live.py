@@ -13,7 +13,7 @@ import click
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import EXISTING_FILE, OUTPUT, resolve_output
-from quorate.cli.common.output import Output
+from quorate.cli.common.output import Output, warn
 from quorate.cli.netsim.options import OUT, write_report
 from quorate.platforms import require_linux
 
@@ -94,7 +94,7 @@ def live(  # noqa: PLR0917  # Click passes options by name.
     if cluster is None:
         families = _parse_faults(faults, tuple(FAMILIES), "there is no such fault")
         settings = LiveRunSettings(seconds, seed, rate or RATE, families)
-        work = run(settings, peers or PEERS, keep, _log)
+        work = run(settings, peers or PEERS, keep, warn)
     elif peers or keep:
         name = "--peers" if peers else "--keep"
         raise click.UsageError(f"{name} excludes --cluster, which tests an existing cluster and starts no peers")
@@ -106,18 +106,14 @@ def live(  # noqa: PLR0917  # Click passes options by name.
         result = run_interruptibly(work)
     except ClusterNotReadyError as error:
         hint = "The cluster was not changed." if cluster else "All peers were stopped. Fix the problem and try again."
-        raise CommandError(f"{error}.", hint, ExitCode.REJECTED) from error
+        raise CommandError(f"{error}.", hint) from error
     _print_result(result, settings, resolve_output(output))
     if keep is not None:
-        _log(f"Data and logs are in {keep}.")
+        warn(f"Data and logs are in {keep}.")
     if html is not None:
         facts = {"seed": str(seed), "mechanisms": result.mechanisms}
         write_report(html, f"live chaos, seed {seed}", result.trace(), facts, "\n".join(result.harness.lines))
     return ExitCode.SUCCESS if result.passed else ExitCode.FAILED
-
-
-def _log(line: str) -> None:
-    click.echo(line, err=True)
 
 
 def _parse_faults(requested: str | None, possible: tuple[str, ...], problem: str) -> tuple[str, ...]:
@@ -140,20 +136,20 @@ async def _drill(config: ClusterConfig, settings: LiveRunSettings) -> LiveRunRes
     if config.shard_map is not None:
         shard = config.shard_map.shard_of(NAMESPACE)
         group = config.peers_in(shard)
-        _log(f"The drill tests only shard {shard}, which owns the namespace `{NAMESPACE}`.")
+        warn(f"The drill tests only shard {shard}, which owns the namespace `{NAMESPACE}`.")
     http = _create_client(config, {peer.id: f"{config.http_scheme}://{peer.http}" for peer in group})
-    return await drill(settings, config.cluster, http, {peer.id: peer.data for peer in group}, _log)
+    return await drill(settings, config.cluster, http, {peer.id: peer.data for peer in group}, warn)
 
 
 def _allowed_faults(config: ClusterConfig, file: Path, faults: str | None) -> tuple[str, ...]:
     if not config.drills.allowed:
         message = f"Cluster {config.cluster} does not allow drills: {file} does not set `drills.allowed: true`."
         hint = "To allow them, add `drills: {allowed: true}` to the file. The cluster was not changed."
-        raise CommandError(message, hint, ExitCode.REJECTED)
+        raise CommandError(message, hint)
     if faults is not None and "kill" in faults.split(",") and not config.drills.auto_restart:
         message = f"A drill cannot kill peers of {config.cluster}: {file} does not set `drills.auto_restart: true`."
         hint = "Set it only if a supervisor restarts killed peers. The cluster was not changed."
-        raise CommandError(message, hint, ExitCode.REJECTED)
+        raise CommandError(message, hint)
     possible = ("freeze", "kill") if config.drills.auto_restart else ("freeze",)
     return _parse_faults(faults, possible, "this fault is not available in a drill")
 

@@ -14,9 +14,6 @@ if TYPE_CHECKING:
 class OutFile(click.Path):
     """An output path whose directory is checked up front, so that a long run does not fail at the end."""
 
-    def __init__(self) -> None:
-        super().__init__(dir_okay=False, writable=True, path_type=Path)
-
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         path = Path(os.fsdecode(super().convert(value, param, ctx)))
         if not path.absolute().parent.is_dir():
@@ -24,7 +21,7 @@ class OutFile(click.Path):
         return path
 
 
-OUT = OutFile()
+OUT = OutFile(dir_okay=False, writable=True, path_type=Path)
 
 JOBS = click.option(
     "--jobs",

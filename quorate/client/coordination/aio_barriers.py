@@ -54,7 +54,7 @@ class AsyncBarrier(AsyncResource):
         self._suffix = self._backend.random_token(4)
         self._entered: dict[str, SessionResource] = {}
 
-    async def wait(self, timeout: Duration | None = None) -> GenerationInfo:  # noqa: ASYNC109
+    async def wait(self, timeout: Duration | None = None) -> GenerationInfo:
         """Arrive at the barrier and wait for all other parties.
 
         Args:
@@ -72,7 +72,7 @@ class AsyncBarrier(AsyncResource):
         participation.session.detach(participation)
         return generation
 
-    async def leave(self, timeout: Duration | None = None) -> GenerationInfo:  # noqa: ASYNC109
+    async def leave(self, timeout: Duration | None = None) -> GenerationInfo:
         """Signal that this participant has finished its work, and wait until all the others have finished too.
 
         This applies to a barrier with `style="double"`, which synchronizes both the start and the end of the work.

@@ -34,7 +34,7 @@ class AsyncVoteHandle(AsyncResource):
         rule: VoteRule = "majority",
         quorum: int | None = None,
         veto: Sequence[str] = (),
-        timeout: Duration = MINUTE_S,  # noqa: ASYNC109
+        timeout: Duration = MINUTE_S,
         retention: Duration = DAY_S,
     ) -> VoteInfo:
         """Start the vote. Repeating an identical proposal returns the existing vote.
@@ -81,7 +81,7 @@ class AsyncVoteHandle(AsyncResource):
         body = BallotRequest(voter=voter, choice=choice)
         return await self._transport.call(barriers_api.CAST_VOTE, self._name, body=body, query=self._query)
 
-    async def result(self, timeout: Duration | None = None) -> VoteInfo:  # noqa: ASYNC109
+    async def result(self, timeout: Duration | None = None) -> VoteInfo:
         """Wait until the vote is decided.
 
         Args:

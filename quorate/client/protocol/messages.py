@@ -163,7 +163,6 @@ class ResponseStream(Protocol):
 
     async def read(self) -> bytes:
         """Return the next part of the body, or b"" at its end. Raise `OSError` if the connection breaks."""
-        ...
 
     def close(self) -> None:
         """Release the connection, which is reused only if the body was read completely."""

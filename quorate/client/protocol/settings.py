@@ -91,7 +91,7 @@ def resolve_settings(
     if "insecure_discovery" not in options:
         options["insecure_discovery"] = _read_flag(environment, "QUORATE_INSECURE_DISCOVERY")
     if endpoints is None:
-        endpoints, ca = _find_default_endpoints(environment)
+        endpoints, ca = find_default_endpoints(environment)
         options["ca"] = options["ca"] or ca
     names = map(str.strip, endpoints.split(",") if isinstance(endpoints, str) else endpoints)
     default_scheme = "https" if options["ca"] else "http"
@@ -99,14 +99,14 @@ def resolve_settings(
     return ConnectionSettings(tuple(urls), **options)
 
 
-def _find_default_endpoints(environment: Mapping[str, str]) -> tuple[str | Iterable[str], str]:
+def find_default_endpoints(environment: Mapping[str, str]) -> tuple[str | tuple[str, ...], str]:
     """Return the endpoints of a client that was given none, and the path of their CA certificate if it is known."""
     if endpoints := environment.get("QUORATE_ENDPOINTS"):
         return endpoints, ""
     for peer in EMBEDDED_PEERS[-1:]:  # The newest peer of this process, if there is one.
         return peer.endpoints, peer.ca or ""
     if data := environment.get("QUORATE_DATA"):
-        return [unix.locate_peer(data)], ""
+        return (unix.locate_peer(data),), ""
     return DEFAULT_ENDPOINTS, ""
 
 

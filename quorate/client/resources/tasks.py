@@ -350,7 +350,7 @@ class AsyncTaskMethods(AsyncResource):
         published: TypedPublished[T] | str,
         *,
         after: int | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109
+        timeout: Duration | None = None,
     ) -> PublishedValue[T]:
         """Read a value that a workflow has published, or wait until it changes or the workflow ends.
 
@@ -371,13 +371,7 @@ class AsyncTaskMethods(AsyncResource):
         """
         return await read_value(self._core, task, published, after, to_seconds(timeout))
 
-    async def read_all(
-        self,
-        task: str,
-        *,
-        after: int | None = None,
-        timeout: Duration | None = None,  # noqa: ASYNC109
-    ) -> PublishedInfo:
+    async def read_all(self, task: str, *, after: int | None = None, timeout: Duration | None = None) -> PublishedInfo:
         """Read all values that a workflow has published at the same moment, or wait until one changes.
 
         Args:
@@ -402,7 +396,7 @@ class AsyncTaskMethods(AsyncResource):
         value: V_contra | None = None,
         *,
         key: str = "",
-        timeout: Duration | None = None,  # noqa: ASYNC109
+        timeout: Duration | None = None,
     ) -> T:
         """Send an update to a workflow, and wait for its reply. This needs the `submit` and `read` permissions.
 

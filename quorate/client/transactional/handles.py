@@ -377,7 +377,7 @@ class AsyncTransactionalHandle(ThreadedHandle[T]):
         await self._wait_for_delivery(None)
         return self._id
 
-    async def _wait(self, timeout: float | None) -> TaskInfo:  # noqa: ASYNC109
+    async def _wait(self, timeout: float | None) -> TaskInfo:
         return await super()._wait(await self._wait_for_delivery(timeout))
 
     async def _wait_for_delivery(self, timeout_s: float | None) -> float | None:

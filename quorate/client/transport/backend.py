@@ -53,11 +53,9 @@ class ByteStream(Protocol):
 
     async def exchange(self, data: bytes) -> bytes:
         """Send `data`, which may be empty, and wait until some bytes have arrived."""
-        ...
 
     def poll(self) -> bytes:
         """Return some of the bytes that have already arrived, or b"" if there are none."""
-        ...
 
     def close(self) -> None: ...
 

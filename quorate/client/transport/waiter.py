@@ -35,12 +35,10 @@ class CompletionListener(Protocol):
     @property
     def is_active(self) -> bool:
         """Whether a caller is still waiting for the task to finish."""
-        ...
 
     @property
     def is_submitter(self) -> bool:
         """Whether the caller has submitted the task, and therefore accepts a result that is not linearizable."""
-        ...
 
     def __call__(self, outcome: WaitOutcome) -> None: ...
 

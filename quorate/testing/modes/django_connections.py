@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
+from unittest.mock import patch
 
 
 def is_django_configured() -> bool:
@@ -63,7 +64,7 @@ def share_transactions(test_connections: Sequence[Any]) -> Iterator[None]:
     with borrow_connections(test_connections) as connections, ExitStack() as stack:
         for connection in connections:
             if connection.in_atomic_block and not connection.needs_rollback:
-                stack.enter_context(_replace_attribute(connection, "close", lambda: None))
+                stack.enter_context(patch.object(connection, "close", lambda: None))
                 stack.enter_context(_contain_errors(connection))
         yield
 
@@ -88,17 +89,5 @@ def _contain_errors(connection: Any) -> Iterator[None]:
 @contextmanager
 def hide_queries(connection: Any) -> Iterator[None]:
     """Keep the queries of a block out of the connection's log."""
-    with _replace_attribute(connection, "queries_log", type(connection.queries_log)(maxlen=0)):
+    with patch.object(connection, "queries_log", type(connection.queries_log)(maxlen=0)):
         yield
-
-
-@contextmanager
-def _replace_attribute(owner: object, name: str, value: object) -> Iterator[None]:
-    attributes = vars(owner)
-    previous = {name: attributes[name]} if name in attributes else {}
-    attributes[name] = value
-    try:
-        yield
-    finally:
-        del attributes[name]
-        attributes.update(previous)
