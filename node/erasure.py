@@ -10,6 +10,7 @@ import asyncio
 import errno
 import sqlite3
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 
 import structlog
@@ -34,25 +35,17 @@ INBOX_GRACE_S = ERASURE_UPLOAD_MS / 1000
 log = structlog.get_logger("quorate.erasure")
 
 
+@dataclass(eq=False, repr=False)
 class FileEraser:
     """Implements `Eraser.erase_other_files`."""
 
-    def __init__(
-        self,
-        peer: Peer,
-        history: SqliteHistory,
-        task_logs: TaskLogStore,
-        blobs: BlobDirectory,
-        damaged_files: DamagedFiles,
-        data: Path,
-    ) -> None:
-        self._peer = peer
-        self._history = history
-        self._task_logs = task_logs
-        self._blobs = blobs
-        self._damaged_files = damaged_files
-        self._data = data
-        self._task: asyncio.Task[None] | None = None
+    _peer: Peer
+    _history: SqliteHistory
+    _task_logs: TaskLogStore
+    _blobs: BlobDirectory
+    _damaged_files: DamagedFiles
+    _data: Path
+    _task: asyncio.Task[None] | None = None
 
     def start(self, on_done: Callable[[], None]) -> None:
         self._task = asyncio.create_task(self._run(on_done))

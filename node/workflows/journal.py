@@ -55,17 +55,17 @@ class Request:
     """Whether an earlier copy had an unknown outcome."""
 
 
+@dataclass(eq=False, repr=False)
 class JournalClient:
     """Sends the requests of one attempt, and loads the entries of the responses into the replay."""
 
-    def __init__(
-        self,
-        replay: Replay,
-        context: Context,
-        find_status: Callable[[], WorkflowStatus],
-        find_step_timeout_ms: Callable[[], int],
-    ) -> None:
-        self.page = context.assignment.journal or JournalPage((), 0, 0)
+    _replay: Replay
+    _context: Context
+    _find_status: Callable[[], WorkflowStatus]
+    _find_step_timeout_ms: Callable[[], int]
+
+    def __post_init__(self) -> None:
+        self.page = self._context.assignment.journal or JournalPage((), 0, 0)
         """The latest state of the journal that the peer has reported."""
         self.request: Request | None = None
         self.must_flush = False
@@ -76,20 +76,16 @@ class JournalClient:
         """The status in the latest committed write."""
         self.written_at_ms = 0
         """The time in the attempt at which that write was acknowledged."""
-        self.timeout_ms = context.assignment.timeout_ms
+        self.timeout_ms = self._context.assignment.timeout_ms
         """How long the attempt may run after its latest write, or 0 if there is no limit."""
-        self._replay = replay
-        self._write_buffer = replay.write_buffer
-        self._context = context
-        self._find_status = find_status
-        self._find_step_timeout_ms = find_step_timeout_ms
+        self._write_buffer = self._replay.write_buffer
         self._pages = deque([self.page])
         """The pages that have arrived and have not been loaded."""
         self._failure: EndAttempt | None = None
         """Set when the attempt can no longer use the journal."""
         self._lag_ms = 0
         """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
-        replay.publications.on_committed(context.assignment.published_moments or {})
+        self._replay.publications.on_committed(self._context.assignment.published_moments or {})
 
     @property
     def now_ms(self) -> int:

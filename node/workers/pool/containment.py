@@ -17,6 +17,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
 
 import structlog
 
@@ -48,20 +49,14 @@ DUMP_S = 0.15
 log = structlog.get_logger("quorate.workers")
 
 
+@dataclass(eq=False, repr=False)
 class Containment:
     """Watches the shared workers. `on_abandoned` receives each attempt that an evacuation moves, and the reason."""
 
-    def __init__(
-        self,
-        supervisor: WorkerSupervisor,
-        clock: RunningClock,
-        unresponsive_s: float,
-        on_abandoned: Callable[[WorkerJob, str], None],
-    ) -> None:
-        self._supervisor = supervisor
-        self._clock = clock
-        self._unresponsive_s = unresponsive_s
-        self._on_abandoned = on_abandoned
+    _supervisor: WorkerSupervisor
+    _clock: RunningClock
+    _unresponsive_s: float
+    _on_abandoned: Callable[[WorkerJob, str], None]
 
     def check(self, now: float, elapsed_s: float) -> None:
         """Check each running shared worker. `elapsed_s` is how long the peer has run since the previous check."""

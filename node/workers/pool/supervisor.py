@@ -20,6 +20,7 @@ import math
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Protocol
 
 import structlog
@@ -129,19 +130,19 @@ class RestartBackoff:
         self.delay_s = 0.0
 
 
+@dataclass(eq=False, repr=False)
 class WorkerSupervisor:
     """Owns the list of workers, and is the only one to add or remove one."""
 
-    def __init__(
-        self,
-        sources: HandlerSources,
-        settings: WorkerSettings,
-        load_local: RegistryLoader | None,
-        clock: RunningClock,
-        listener: SupervisorListener,
-        needs_shared_worker: Callable[[], bool],
-    ) -> None:
-        """Create a supervisor without workers. With `load_local`, the shared worker runs in this process."""
+    _sources: HandlerSources
+    _settings: WorkerSettings
+    _load_local: RegistryLoader | None
+    """If it is set, the shared worker runs in this process."""
+    _clock: RunningClock
+    _listener: SupervisorListener
+    _needs_shared_worker: Callable[[], bool]
+
+    def __post_init__(self) -> None:
         self.workers: list[Worker] = []
         self.manifest = HandlerManifest()
         """The handlers of the newest worker. It is empty until a worker has started."""
@@ -151,15 +152,9 @@ class WorkerSupervisor:
         """Whether the peer is shutting down. No worker is started then, and no exit counts as a fault."""
         self.find_next_schedule_s: Callable[[], float] = lambda: math.inf
         """Returns the seconds until a schedule of the cluster is next due."""
-        self._sources = sources
-        self._settings = settings
-        self._load_local = load_local
-        self._clock = clock
-        self._listener = listener
-        self._needs_shared_worker = needs_shared_worker
-        self._max_shared = settings.max_processes if load_local is None else 1
+        self._max_shared = self._settings.max_processes if self._load_local is None else 1
         """The most shared workers that are started for the sake of throughput."""
-        self._may_fork = settings.start_method == "fork" and supports_forks()
+        self._may_fork = self._settings.start_method == "fork" and supports_forks()
         self._fork_server: ForkServer | None = None
         """While it is set, all worker processes are its forks."""
         self._has_isolated_tasks = False

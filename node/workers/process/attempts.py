@@ -7,6 +7,7 @@ Invariants:
 
 import threading
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import msgspec
@@ -41,27 +42,21 @@ class ActiveAttempt(NamedTuple):
     channel: AttemptChannel
 
 
+@dataclass(eq=False, repr=False)
 class ActiveAttempts:
     """The queued and running attempts of one worker. Any thread may use it."""
 
-    def __init__(
-        self,
-        mode: WorkerMode,
-        state: SharedState,
-        peer: PeerLink,
-        loop: HandlerLoop,
-        is_signalled: Callable[[], bool],
-        gevent: Any,
-    ) -> None:
-        """Create an empty set. `gevent` is that module if it has replaced the threads, and otherwise None."""
+    _mode: WorkerMode
+    _state: SharedState
+    _peer: PeerLink
+    _loop: HandlerLoop
+    _is_signalled: Callable[[], bool]
+    _gevent: Any
+    """That module if it has replaced the threads, and otherwise None."""
+
+    def __post_init__(self) -> None:
         self.is_draining = False
         """Whether the worker starts no more attempts, because an interruption may have damaged its state."""
-        self._mode = mode
-        self._state = state
-        self._peer = peer
-        self._loop = loop
-        self._is_signalled = is_signalled
-        self._gevent = gevent
         self._by_slot: dict[int, ActiveAttempt] = {}
         self._async_slots: set[int] = set()
 

@@ -62,26 +62,21 @@ def _has_threads(step: StepRun, outcome: AttemptOutcome) -> bool:
     return has_running_threads(step.context, has_succeeded=isinstance(outcome, Succeeded))
 
 
+@dataclass(eq=False, repr=False)
 class StepWatch:
     """The running steps of one worker. Only the worker's monitor calls `check`."""
 
-    def __init__(
-        self,
-        mode: WorkerMode,
-        clock: RunningClock,
-        attempts: ActiveAttempts,
-        loop: HandlerLoop,
-        blocked_threads: set[int],
-    ) -> None:
-        """Create a watch. `blocked_threads` is `WorkflowHosts.blocked_threads`."""
+    _mode: WorkerMode
+    _clock: RunningClock
+    _attempts: ActiveAttempts
+    _loop: HandlerLoop
+    _blocked_threads: set[int]
+    """The same set as `WorkflowHosts.blocked_threads`."""
+
+    def __post_init__(self) -> None:
         self.is_urgent = False
         """Whether a step is due soon or is stopping, so that the next check should follow quickly."""
         self.has_stuck_step = False
-        self._mode = mode
-        self._clock = clock
-        self._attempts = attempts
-        self._loop = loop
-        self._blocked_threads = blocked_threads
         self._steps: dict[StepRun, _Watched] = {}
         self._checked_at = 0.0
         self._is_loop_blocked = False

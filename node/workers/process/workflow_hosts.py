@@ -17,6 +17,7 @@ import math
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -179,31 +180,25 @@ class WorkflowHosts:
         self._last_collection = _Collection(ended_at=time.monotonic(), duration_s=time.thread_time() - cpu_before_s)
 
 
+@dataclass(eq=False, repr=False)
 class WorkflowHost:
     """Implements `Host` for one execution, which may span several attempts."""
 
-    def __init__(
-        self,
-        active: ActiveAttempt,
-        variables: contextvars.Context,
-        hosts: WorkflowHosts,
-        attempts: ActiveAttempts,
-        loop: HandlerLoop,
-        step_threads: ThreadPool[Callable[[], None]],
-        steps: StepWatch,
-    ) -> None:
-        """Create the execution of an attempt's workflow, with a copy of the context variables in `variables`."""
-        self.handler = active.handler
-        self.fence = active.context.raw_fence
+    _active: ActiveAttempt
+    _variables: contextvars.Context
+    """The worker's context variables, of which the execution gets a copy."""
+    _hosts: WorkflowHosts
+    _attempts: ActiveAttempts
+    _loop: HandlerLoop
+    _step_threads: ThreadPool[Callable[[], None]]
+    _steps: StepWatch
+
+    def __post_init__(self) -> None:
+        self.handler = self._active.handler
+        self.fence = self._active.context.raw_fence
         """The fencing token of the latest attempt."""
         self.unwinding_since = math.inf
         """When the function was first seen running after its eviction."""
-        self._hosts = hosts
-        self._attempts = attempts
-        self._loop = loop
-        self._step_threads = step_threads
-        self._steps = steps
-        self._active = active
         self._was_cached = False
         """Whether the current attempt has continued a parked function."""
         self._interruption: Interruption | None = None
@@ -220,7 +215,7 @@ class WorkflowHost:
         """The time that the steps of this attempt have taken."""
         self._steps_cpu_s = 0.0
         """The CPU time of the synchronous ones."""
-        self.execution = create_execution(self.handler, active.context, self, copy_variables(variables))
+        self.execution = create_execution(self.handler, self._active.context, self, copy_variables(self._variables))
 
     def resume(self, active: ActiveAttempt) -> None:
         """Continue the parked function in a new attempt."""
