@@ -71,7 +71,7 @@ from quorate.node.settings import (
 from quorate.node.startup import StartupReporter
 from quorate.node.system import plugins
 from quorate.node.system.clock import BootClock, SecureEntropy
-from quorate.node.system.host import detect_resources, measure_usage
+from quorate.node.system.host import MIB, detect_resources, measure_usage
 from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
 from quorate.node.system.import_path import pin_import_entry
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
@@ -82,6 +82,7 @@ from quorate.node.transport.network import Transport
 from quorate.node.usage_metrics import UsageMetrics, WorkflowCacheMetrics
 from quorate.node.workers.pool.local_worker import LocalWorker
 from quorate.node.workers.pool.pool import OnDone, WorkerPool
+from quorate.node.workers.pool.supervisor import wait_until
 from quorate.node.workers.pool.surviving_handlers import SurvivingHandlers
 from quorate.node.workers.protocol.messages import LogFailure, WorkerSettings
 from quorate.scheduling.model import ulid
@@ -106,7 +107,6 @@ STOP_HOOKS_S = 2.0
 CLOSE_SESSION_S = 3.0
 CLOSE_HTTP_S = 1.0
 SAVE_PROGRESS_S = 0.5
-MIB = 1024 * 1024
 MAX_READY_LAG_MS = 1_000.0
 """If its event loop repeatedly lags by this much, the peer misses heartbeats and reports that it is not ready."""
 
@@ -387,9 +387,7 @@ class Node:
         Other peers must not see the number earlier, because a crash could then cause it to be used twice.
         """
         self.driver.wake()
-        while not self.peer.raft.can_send_hello and not self._failure.done():
-            self._durable.clear()
-            await self._durable.wait()
+        await wait_until(self._durable, lambda: self.peer.raft.can_send_hello or self._failure.done(), None)
         if self._failure.done():
             raise self._failure.result()
 
@@ -630,11 +628,7 @@ class Node:
 
     async def _save_progress(self) -> None:
         """Store a digest of the final state, so that the next start can verify every entry that this one applied."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(SAVE_PROGRESS_S):
-                while not self._failure.done() and not self.peer.raft.save_progress():
-                    self._durable.clear()
-                    await self._durable.wait()
+        await wait_until(self._durable, lambda: self._failure.done() or self.peer.raft.save_progress(), SAVE_PROGRESS_S)
 
     async def _close_session(self, timeout_s: float) -> None:
         if self.peer.raft.removed or self.peer.replica.retirement:
@@ -642,8 +636,7 @@ class Node:
         closed = asyncio.Event()
         self.peer.stop(self.peer.now() + timeout_s, lambda _outcome, _index: closed.set())
         self.driver.wake()
-        with suppress(TimeoutError):
-            await asyncio.wait_for(closed.wait(), timeout_s)
+        await wait_until(closed, closed.is_set, timeout_s)
 
 
 def _load_tls(config: ClusterConfig, peer_id: str) -> "ReloadableTls | None":

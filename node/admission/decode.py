@@ -4,6 +4,7 @@ Invariant: every invalid body raises a `ProblemError` that names the field. Inpu
 """
 
 import re
+from contextlib import suppress
 from functools import cache
 from typing import Any, Final, TypeVar
 
@@ -77,7 +78,7 @@ def _locate_invalid_key(field: str, body: bytes, request_type: type[msgspec.Stru
     prefix, _, rest = field.partition(KEY_PLACEHOLDER)
     if len(body) > MAX_SEARCH_BYTES:
         return field
-    try:
+    with suppress(msgspec.MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError):
         document = found = msgspec.json.decode(body)
         for step in re.findall(r"[^.\[\]]+", prefix):
             found = found[int(step)] if isinstance(found, list) else found[step]
@@ -89,9 +90,7 @@ def _locate_invalid_key(field: str, body: bytes, request_type: type[msgspec.Stru
             except msgspec.ValidationError as error:
                 if KEY_PLACEHOLDER in str(error):
                     return f"{prefix}.{name[:100]}{rest}"
-    except (msgspec.MsgspecError, LookupError, TypeError, ValueError, AttributeError, RecursionError):
-        pass  # Fall back to the field path without the key.
-    return field
+    return field  # Fall back to the field path without the key.
 
 
 def is_batch(body: bytes) -> bool:

@@ -63,9 +63,7 @@ def build_acquire(
     """Build the Raft log command that acquires a lock or other coordination primitive."""
     kind, namespace, name = address
     names = (name, *request.also) if isinstance(request, LockRequest) else (name,)
-    common: dict[str, Any] = {
-        "priority": request.priority,
-        "wait_ms": round(request.wait * 1000),
-        "principal": principal,
-    }
-    return Acquire(kind, namespace, names, owner[0], owner[1], key, **common, **options)
+    wait_ms = round(request.wait * 1000)
+    return Acquire(
+        kind, namespace, names, *owner, key, priority=request.priority, wait_ms=wait_ms, principal=principal, **options
+    )

@@ -93,13 +93,13 @@ def record(config: ClusterConfig) -> None:
     write_file(peer.data / RECORD_NAME, (_HEADER + dump_config(portable)).encode())
 
 
-def load_file_or_directory(path: Path, peer_id: str | None = None) -> ClusterConfig:
+def load_file_or_directory(path: Path) -> ClusterConfig:
     """Load a cluster file, or the configuration of the lone peer whose data directory is `path`.
 
     A directory in which no lone peer has started yet has the default configuration. Raises ConfigError.
     """
     if not path.is_dir():
-        return load(path, peer_id)
+        return load(path)
     if not (path / RECORD_NAME).exists():
         return configure(path)
-    return replace(load(path / RECORD_NAME, peer_id), source=SOURCE)
+    return replace(load(path / RECORD_NAME), source=SOURCE)

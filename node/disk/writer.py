@@ -92,15 +92,13 @@ class DirectoryWriter:
     def _write(self, name: str, offset: int, data: bytes) -> None:
         descriptor = self._descriptor(name)
         self._dirty[name] = None
-        try:
+        with self._explain_errors("writing", name):
             while data:
                 written = os.pwrite(descriptor, data, offset)
                 if written == 0:
                     raise OSError(errno.EIO, "the write system call made no progress: no bytes were written")
                 offset += written
                 data = data[written:]
-        except OSError as error:
-            raise self.wrap_error(error, "writing", name) from error
 
     def _create(self, name: str, size: int) -> None:
         """Preallocate a file by writing zeros, so that later flushes need no metadata update."""
@@ -131,10 +129,8 @@ class DirectoryWriter:
 
     def _sync(self, name: str) -> None:
         if name in self._dirty:
-            try:
+            with self._explain_errors("flushing", name):
                 flush_file(descriptor := self._descriptor(name), data_only=True)
-            except OSError as error:
-                raise self.wrap_error(error, "flushing", name) from error
             require_in_place(*self._locations[descriptor])
             del self._dirty[name]
 

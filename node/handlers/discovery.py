@@ -14,6 +14,7 @@ import importlib.util
 import re
 import sys
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -65,15 +66,13 @@ def _find_imported(roots: set[str], wanted: set[str], modules: dict[str, ModuleT
 def _read_imports(file: str, package: str) -> frozenset[str]:
     """Return the names that the `import` statements of a file may load, including their parent packages."""
     names: list[str] = []
-    try:
+    with suppress(OSError, SyntaxError, ImportError):  # The file has changed since its import, or is in an archive.
         for statement in _list_import_statements(ast.parse(Path(file).read_bytes())):
             if isinstance(statement, ast.Import):
                 names += [alias.name for alias in statement.names]
             else:
                 base = importlib.util.resolve_name("." * statement.level + (statement.module or ""), package)
                 names += [f"{base}.{alias.name}" for alias in statement.names]
-    except (OSError, SyntaxError, ImportError):
-        pass  # The file has changed since it was imported, or is in an archive.
     return frozenset(name.rsplit(".", depth)[0] for name in names for depth in range(name.count(".") + 1))
 
 

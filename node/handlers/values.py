@@ -118,9 +118,6 @@ class ValueStore:
             return None
         return data if blobs.is_intact(blob, [data]) else None
 
-    def _has_local(self, blob: BlobId) -> bool:
-        return self._read_local(blob) is not None
-
     def _check_fetch(self, blob: BlobId, response: RpcResponse, tries: int) -> None:
         """Raise `ValueLostError` unless it is worth reading a blob again after this response to `FetchBlob`."""
         if isinstance(response, Done):
@@ -144,7 +141,7 @@ class ValueStore:
         for blob in dict.fromkeys(wanted):
             tries = 0
             try:
-                while not await asyncio.to_thread(self._has_local, blob):
+                while await asyncio.to_thread(self._read_local, blob) is None:
                     tries += 1
                     self._check_fetch(blob, await call_peer(FetchBlob(blob)), tries)
             except ValueLostError as error:

@@ -128,12 +128,11 @@ class HistoryWriter:
 
     def execute(self, batch: HistoryBatch) -> None:
         """Commit a batch durably. Raises sqlite3.Error on failure."""
-        with self._connection:  # An error rolls the transaction back.
+        with self._connection:  # This commits the transaction, or rolls it back after an error.
             self._connection.execute("BEGIN IMMEDIATE")
             # Prune first, so that the new rows reuse the freed pages.
             has_pruned = batch.prune is not None and self._prune(batch.prune, batch)
             self._write(batch)
-            self._connection.execute("COMMIT")
         if batch.is_idle:
             batch.is_pruned = not has_pruned and not self._vacuum()
         if has_pruned or batch.purge or (batch.is_idle and not batch.is_pruned):
@@ -150,7 +149,6 @@ class HistoryWriter:
             self._connection.execute("DELETE FROM span WHERE first > ?", (end_seq,))
             self._connection.execute("UPDATE span SET last = min(last, ?)", (end_seq,))
             self._connection.execute(_PROGRESS, (readable_index,))
-            self._connection.execute("COMMIT")
         self.spans = Spans(self._connection.execute(_SPANS))
 
     def keep_copy(self, path: Path, scratch: Path) -> None:

@@ -223,15 +223,12 @@ class WaiterPool:
     @contextmanager
     def time_limit(self, seconds: float, expire: Callable[[], None]) -> Iterator[None]:
         """Call `expire` if the `with` block lasts for `seconds`, or if the server stops."""
-        if self.is_stopping:
-            expire()
         timer = self.loop.call_later(seconds, expire)
-        self._expiries.add(expire)
         try:
-            yield
+            with self.on_stop(expire):
+                yield
         finally:
             timer.cancel()
-            self._expiries.discard(expire)
 
     @contextmanager
     def on_stop(self, expire: Callable[[], None]) -> Iterator[None]:

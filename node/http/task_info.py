@@ -138,31 +138,22 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
     if not machine.workflows.is_workflow(task):
         return None
     runtime, record = task.runtime or TaskRuntime(), machine.workflows.get(task.id)
-    if record is None:
-        return WorkflowInfo(
-            None,
-            runtime.summary.journal_length,
-            runtime.summary.unread_signals,
-            runtime.summary.progress and WorkflowProgressInfo(*runtime.summary.progress),
-            False,
-            runtime.variants.rollouts,
-            published=render_published(task),
-            next_run=runtime.summary.next_run or None,
-            dropped_signals=runtime.summary.dropped_signals,
-        )
-    return WorkflowInfo(
-        None if task.state is State.READY else record.waiting_for,
-        record.length,
-        record.unread_signals,
-        record.progress and WorkflowProgressInfo(*record.progress),
-        record.cancellation is not None and not has_ended(task),
-        runtime.variants.rollouts,
+    info = WorkflowInfo(
+        rollouts=runtime.variants.rollouts,
         published=render_published(task),
-        awaited_signals=record.awaited_signals,
         next_run=runtime.summary.next_run or None,
         dropped_signals=runtime.summary.dropped_signals,
-        is_waiting=machine.workflows.is_waiting(task),
     )
+    status = record or runtime.summary
+    info.journal_length = runtime.summary.journal_length if record is None else record.length
+    info.unread_signals = status.unread_signals
+    info.progress = status.progress and WorkflowProgressInfo(*status.progress)
+    if record is not None:
+        info.waiting_for = None if task.state is State.READY else record.waiting_for
+        info.cancel_requested = record.cancellation is not None and not has_ended(task)
+        info.awaited_signals = record.awaited_signals
+        info.is_waiting = machine.workflows.is_waiting(task)
+    return info
 
 
 def render_published(task: Task) -> dict[str, PublishedValueInfo]:

@@ -212,11 +212,9 @@ class TaskStream(io.TextIOWrapper):
 
     def _write_line(self, line: str) -> None:
         record = logging.getLogRecordFactory()(self._logger, logging.INFO, "", 0, line, (), None)
-        try:
+        with contextlib.suppress(OSError, ValueError):  # A closed stream or a full disk must not fail the attempt.
             self.buffer.write(f"{self._formatter.format(record)}\n".encode(self.encoding, "backslashreplace"))
             self.buffer.flush()
-        except (OSError, ValueError):
-            return  # A closed stream or a full disk must not fail the attempt.
 
 
 _line_buffers: dict[str, LineBuffer] = {}

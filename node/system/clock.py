@@ -49,8 +49,6 @@ class RunningClock:
         self._monotonic = monotonic
         self._state = 0.0, math.inf
         """The total length of all pauses, and the monotonic time after which the next tick is overdue."""
-        self.resumed_at = -math.inf
-        """The monotonic time at which the latest pause ended."""
 
     def now(self) -> float:
         paused_s, overdue_at = self._state
@@ -68,7 +66,6 @@ class RunningClock:
         now = self._monotonic()
         if now > overdue_at:
             paused_s += now - overdue_at
-            self.resumed_at = now
         self._state = paused_s, now + next_in_s + TICK_LATENESS_S
 
 

@@ -4,6 +4,7 @@ This does not validate anything. A request that cannot be parsed here has no sub
 """
 
 import re
+from contextlib import suppress
 from functools import cache
 from typing import Any, Final, NamedTuple
 
@@ -125,15 +126,13 @@ def _paused(kind: str, name: str) -> Subjects:
 def find_wait_s(endpoint: Endpoint[Any], request: HttpRequest, body: bytes) -> float:
     """Return an upper bound for the time that a request asks to wait, in addition to its timeout."""
     wait_s = request.preferred_wait_s() if "Prefer" in endpoint.headers else 0.0
-    try:
+    with suppress(*_DECODE_ERRORS, ValueError):  # The other shard rejects such a request.
         if "wait" in request.query:
             wait_s = max(wait_s, float(request.query["wait"]))
         for kind in endpoint.requests:
             if "wait" in kind.__struct_fields__:
                 requested_s = _decode_body(body).wait
                 wait_s = max(wait_s, _default_wait_s(kind) if requested_s is None else requested_s)
-    except (*_DECODE_ERRORS, ValueError):
-        pass  # The other shard rejects the request.
     return min(wait_s, MAX_QUEUE_WAIT_S)
 
 

@@ -44,7 +44,7 @@ class Monitor:
     peer: PeerLink
     attempts: ActiveAttempts
     loop: HandlerLoop
-    threads: ThreadPool[Callable[[], None]]
+    threads: ThreadPool
     workflows: WorkflowHosts
     steps: StepWatch
     stopper: AttemptStopper

@@ -12,7 +12,6 @@ import contextlib
 import contextvars
 import inspect
 import logging
-import operator
 import os
 import queue
 import sys
@@ -105,7 +104,7 @@ class AttemptRunner:
         gevent = _find_active_gevent()
         self._clock = RunningClock()
         """Measures the grace periods. The monitor makes it tick."""
-        self._threads = ThreadPool[Callable[[], None]](operator.call, settings.min, start_threads=not mode.isolated)
+        self._threads = ThreadPool(settings.min, start_threads=not mode.isolated)
         self._loop = HandlerLoop(settings.max_threads, state, uses_greenlets=gevent is not None)
         self._workflows = WorkflowHosts(
             self._clock,

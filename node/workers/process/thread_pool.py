@@ -10,7 +10,6 @@ Invariants:
 
 import threading
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from quorate.node.handlers.threads import start_worker_thread
 from quorate.scheduling.policy.priority import LocalQueue
@@ -18,19 +17,18 @@ from quorate.scheduling.policy.priority import LocalQueue
 IDLE_TIMEOUT_S = 10.0
 """Threads beyond the minimum exit after being idle for this long."""
 
-T = TypeVar("T")
+Job = Callable[[], None]
 
 
-class ThreadPool(Generic[T]):
-    def __init__(self, run: Callable[[T], None], min_threads: int, *, start_threads: bool = True) -> None:
+class ThreadPool:
+    def __init__(self, min_threads: int, *, start_threads: bool = True) -> None:
         """Create a pool that calls `run` for each job. Without `start_threads`, only callers of `serve` run jobs."""
-        self._run = run
         self._min_threads = min_threads
         self._start_threads = start_threads
         self._lock = threading.Lock()
-        self._queue: LocalQueue[T] = LocalQueue()
+        self._queue: LocalQueue[Job] = LocalQueue()
         """The waiting jobs. The peer limits their number."""
-        self._extra_queue: LocalQueue[T] = LocalQueue()
+        self._extra_queue: LocalQueue[Job] = LocalQueue()
         self._idle: list[threading.Lock] = []
         """One held lock for each idle thread. The last thread is woken first, because its connections are warm."""
         self._is_wakeup_pending = False
@@ -48,7 +46,7 @@ class ThreadPool(Generic[T]):
     def has_queued(self) -> bool:
         return bool(self._queue)
 
-    def put(self, job: T, priority: int, *, is_extra: bool = False) -> None:
+    def put(self, job: Job, priority: int, *, is_extra: bool = False) -> None:
         with self._lock:
             (self._extra_queue if is_extra else self._queue).push(job, priority)
             self._wake_one()
@@ -89,7 +87,7 @@ class ThreadPool(Generic[T]):
                     break
             self._threads -= 1
 
-    def _select_queue(self) -> LocalQueue[T] | None:
+    def _select_queue(self) -> LocalQueue[Job] | None:
         """Return the queue whose first job may start now, if any."""
         ordinary = self._running[self._queue]
         extra = self._running[self._extra_queue]
@@ -103,7 +101,7 @@ class ThreadPool(Generic[T]):
         is_ordinary_next = ordinary < extra or (ordinary == extra and self._last_served is self._extra_queue)
         return self._queue if may_start_ordinary and is_ordinary_next else self._extra_queue
 
-    def _run_next(self, queue: LocalQueue[T]) -> None:
+    def _run_next(self, queue: LocalQueue[Job]) -> None:
         """Run the first job of a queue. The caller holds the lock, which is released while the job runs."""
         job = queue.pop()
         self._last_served = queue
@@ -111,7 +109,7 @@ class ThreadPool(Generic[T]):
         self._wake_one()
         self._lock.release()
         try:
-            self._run(job)
+            job()
         finally:
             self._lock.acquire()
             self._running[queue] -= 1

@@ -190,7 +190,7 @@ class WorkflowHost:
     _hosts: WorkflowHosts
     _attempts: ActiveAttempts
     _loop: HandlerLoop
-    _step_threads: ThreadPool[Callable[[], None]]
+    _step_threads: ThreadPool
     _steps: StepWatch
 
     def __post_init__(self) -> None:

@@ -36,4 +36,3 @@ def test_running_clock_omits_a_pause_even_before_the_next_tick() -> None:
     clock.tick(1.0)
     now += 1
     assert clock.now() == 102 + TICK_LATENESS_S
-    assert clock.resumed_at == 160

@@ -1,7 +1,6 @@
 """The threads on which a worker runs the turns of workflows, and its steps and tasks."""
 
 import contextvars
-import operator
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -46,8 +45,8 @@ def threads() -> Iterator[BodyThreads]:
 
 
 @pytest.fixture
-def pool() -> Iterator[ThreadPool[Callable[[], None]]]:
-    yield (pool := ThreadPool[Callable[[], None]](operator.call, 1))
+def pool() -> Iterator[ThreadPool]:
+    yield (pool := ThreadPool(1))
     pool.close()
 
 
@@ -110,7 +109,7 @@ def test_thread_of_a_turn_that_raises_no_longer_counts_as_running(
 
 
 def test_refused_threads_are_started_later(
-    threads: BodyThreads, pool: ThreadPool[Callable[[], None]], jobs: Jobs, monkeypatch: pytest.MonkeyPatch
+    threads: BodyThreads, pool: ThreadPool, jobs: Jobs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
@@ -124,7 +123,7 @@ def test_refused_threads_are_started_later(
     assert {jobs.next_started(), jobs.next_started()} == {"turn", "job"}
 
 
-def test_thread_does_not_belong_to_the_workflow_that_needed_it(pool: ThreadPool[Callable[[], None]]) -> None:
+def test_thread_does_not_belong_to_the_workflow_that_needed_it(pool: ThreadPool) -> None:
     track_handler_threads()
     owners, variables = SimpleQueue[Context | None](), contextvars.Context()
     variables.run(set_current, Context(make_attempt("t.flow"), DEFAULT_STAGING))
@@ -132,7 +131,7 @@ def test_thread_does_not_belong_to_the_workflow_that_needed_it(pool: ThreadPool[
     assert owners.get(timeout=20) is None
 
 
-def test_steps_and_tasks_take_turns_on_one_thread(pool: ThreadPool[Callable[[], None]], jobs: Jobs) -> None:
+def test_steps_and_tasks_take_turns_on_one_thread(pool: ThreadPool, jobs: Jobs) -> None:
     pool.put(partial(jobs.run, "task"), 0)
     order = [jobs.next_started()]
     for name in ("task", "task", "step", "step"):
