@@ -25,8 +25,9 @@ from quorate.api import cluster as cluster_api
 from quorate.api import shards as shards_api
 from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.node.admin.reachability import HttpProbe, ProbeError, Prober, Severity, is_local
-from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, PeerConfig, files
+from quorate.node.config import ClusterConfig, ConfigError, PeerConfig, files
 from quorate.node.config.lone_peer import load_file_or_directory
+from quorate.node.config.source import ConfigProblem
 from quorate.node.handlers.import_probe import probe_imports
 from quorate.node.settings import file_budget, load_plugins
 from quorate.node.system.fork_safety import FORK_ADVICE, FORK_PROBLEM

@@ -14,8 +14,9 @@ from msgspec.structs import replace
 
 from quorate.api.credentials import JoinBundleInfo
 from quorate.consensus.status import MemberStatus
-from quorate.node.config import Address, ClusterConfig, PeerConfig, TlsConfig, TokensConfig, tokens_file
+from quorate.node.config import Address, ClusterConfig, PeerConfig, TlsConfig, tokens_file
 from quorate.node.config.loader import dump_config
+from quorate.node.config.model import TokensConfig
 from quorate.node.config.source import ConfigSource
 from quorate.node.config.validation import check_config
 

@@ -4,33 +4,8 @@ The file is validated before anything starts. All problems are reported together
 suggested fix.
 """
 
-from quorate.consensus.protocol.config import LimitsConfig, TimeoutsConfig
 from quorate.node.config.loader import load, validate
-from quorate.node.config.model import (
-    Address,
-    ClusterConfig,
-    PeerConfig,
-    PlacementConfig,
-    ShardConfig,
-    TlsConfig,
-    TokensConfig,
-)
-from quorate.node.config.source import ConfigError, ConfigProblem
-from quorate.node.system.host import WorkersConfig
+from quorate.node.config.model import Address, ClusterConfig, PeerConfig, TlsConfig
+from quorate.node.config.source import ConfigError
 
-__all__ = [
-    "Address",
-    "ClusterConfig",
-    "ConfigError",
-    "ConfigProblem",
-    "LimitsConfig",
-    "PeerConfig",
-    "PlacementConfig",
-    "ShardConfig",
-    "TimeoutsConfig",
-    "TlsConfig",
-    "TokensConfig",
-    "WorkersConfig",
-    "load",
-    "validate",
-]
+__all__ = ["Address", "ClusterConfig", "ConfigError", "PeerConfig", "TlsConfig", "load", "validate"]

@@ -7,16 +7,9 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from quorate.node.config import (
-    Address,
-    ClusterConfig,
-    ConfigError,
-    LimitsConfig,
-    PeerConfig,
-    PlacementConfig,
-    TimeoutsConfig,
-    WorkersConfig,
-)
+from quorate.consensus.protocol.config import LimitsConfig, TimeoutsConfig
+from quorate.node.config import Address, ClusterConfig, ConfigError, PeerConfig
+from quorate.node.config.model import PlacementConfig
 from quorate.node.handlers.registry import HandlerManifest, HandlerRegistry
 from quorate.node.settings import (
     http_settings,
@@ -26,7 +19,7 @@ from quorate.node.settings import (
     worker_settings,
 )
 from quorate.node.system import plugins
-from quorate.node.system.host import HostResources
+from quorate.node.system.host import HostResources, WorkersConfig
 from quorate.node.system.logs import DEFAULT_LOGGING
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weights

@@ -11,8 +11,9 @@ from pathlib import Path
 from quorate.cli.cluster.dev import DEFAULT_PORT, HOST, PEER
 from quorate.cli.common.errors import ExitCode
 from quorate.cli.common.output import warn
+from quorate.consensus.protocol.config import TimeoutsConfig
 from quorate.node.admin.http_client import send_request
-from quorate.node.config import Address, ClusterConfig, PeerConfig, TimeoutsConfig
+from quorate.node.config import Address, ClusterConfig, PeerConfig
 from quorate.node.process import StartupError, run
 from quorate.node.system.host import WorkersConfig
 from quorate.node.system.logs import DEFAULT_LOGGING, configure_logging

@@ -7,28 +7,22 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from quorate.consensus.protocol.config import LeaderConfig
-from quorate.node.config import (
-    ClusterConfig,
-    LimitsConfig,
-    PeerConfig,
-    PlacementConfig,
-    TimeoutsConfig,
-    WorkersConfig,
-    load,
-)
+from quorate.consensus.protocol.config import LeaderConfig, LimitsConfig, TimeoutsConfig
+from quorate.node.config import ClusterConfig, PeerConfig, load
 from quorate.node.config.loader import INTERNAL_FIELDS
 from quorate.node.config.model import (
     DrillsConfig,
     FailuresConfig,
     HandlerBreakerConfig,
     PeerBreakerConfig,
+    PlacementConfig,
     PrincipalConfig,
     RecoveryConfig,
     TlsConfig,
     TokensConfig,
     VotersConfig,
 )
+from quorate.node.system.host import WorkersConfig
 from quorate.scheduling.model.task import Retry
 from quorate.scheduling.placement.score import Weights
 

@@ -8,8 +8,9 @@ import pytest
 
 from quorate.consensus.protocol.ports import Write
 from quorate.consensus.raft.core.identity import NAME, DiskIdentity, write_identity
-from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, load
+from quorate.node.config import ClusterConfig, ConfigError, load
 from quorate.node.config.certificate import now_utc
+from quorate.node.config.source import ConfigProblem
 from quorate.node.security import certs
 from quorate.node.security.tokens import create
 from tests.node.security.certificates import rotate_at

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.node.config import ConfigError, ConfigProblem, load
+from quorate.node.config import ConfigError, load
+from quorate.node.config.source import ConfigProblem
 
 EXAMPLE = (Path(__file__).resolve().parents[3] / "cluster.example.yaml").read_bytes()
 FRAGMENTS = [

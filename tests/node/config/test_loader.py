@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from quorate.node.config import ClusterConfig, ConfigError, ConfigProblem, load
-from quorate.node.config.source import MAX_FILE_BYTES
+from quorate.node.config import ClusterConfig, ConfigError, load
+from quorate.node.config.source import MAX_FILE_BYTES, ConfigProblem
 
 VALID = """\
 cluster: shop

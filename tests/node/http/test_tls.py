@@ -11,7 +11,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from quorate.consensus.peer import Peer
-from quorate.node.config import TlsConfig, TokensConfig
+from quorate.node.config import TlsConfig
+from quorate.node.config.model import TokensConfig
 from quorate.node.http import HttpLimits, HttpServer, HttpSettings, create_server
 from quorate.node.security.tls import ReloadableTls, identify_certificate
 from tests.node.http.fake_peer import FakePeer

@@ -13,8 +13,9 @@ import pytest
 from msgspec import structs
 
 from quorate.connections.tls_errors import UntrustedCertificateError
-from quorate.node.config import ClusterConfig, TlsConfig, TokensConfig
+from quorate.node.config import ClusterConfig, TlsConfig
 from quorate.node.config.certificate import CertificateIdentity
+from quorate.node.config.model import TokensConfig
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls, identify_certificate, verify_peer
 from quorate.node.transport.frames import WireError

@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.members import ConfChange
 from quorate.node.admin.join_bundle import JoinBundleIssuer, JoinRejectedError
-from quorate.node.config import Address, ClusterConfig, PeerConfig, ShardConfig, TlsConfig, TokensConfig, load
+from quorate.node.config import Address, ClusterConfig, PeerConfig, TlsConfig, load
+from quorate.node.config.model import ShardConfig, TokensConfig
 from quorate.node.http import HttpSettings
 from quorate.node.security import certs
 from quorate.node.security.tokens import create
