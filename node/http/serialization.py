@@ -5,6 +5,7 @@ already in wire form: `msgspec.Raw` for stored JSON, and strings for times. This
 timestamps the same width. Clients decode the same structs into Python objects and `datetime`.
 """
 
+from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -12,7 +13,6 @@ import msgspec
 
 from quorate.conversion.uploads import add_links
 from quorate.scheduling.messages import Message
-from quorate.scheduling.model.hlc import format_rfc3339
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -39,9 +39,15 @@ def render_value(stored: bytes) -> msgspec.Raw:
     return msgspec.Raw(add_links(stored))
 
 
+@lru_cache(maxsize=4096)
+def _format_second(second: int) -> str:
+    return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+
+
 @lru_cache(maxsize=1024)  # The tasks of one log entry share their timestamps.
 def format_time(at_ms: int) -> WireTime:
-    return format_rfc3339(at_ms)
+    second, ms = divmod(at_ms, 1000)
+    return f"{_format_second(second)}.{ms:03d}Z"
 
 
 def format_hlc(timestamp: int) -> WireTime:
