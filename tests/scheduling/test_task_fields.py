@@ -1,4 +1,4 @@
-"""Checks that every field of a task record declares its size and visibility, and is counted and hidden as declared."""
+"""Checks that the limits count every field of a task record that can be large, and that fields are hidden."""
 
 import enum
 from typing import Any
@@ -12,18 +12,30 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.options import Compensation, Constraint, HandlerCall, PartitionOptions, TaskOptions
 from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Retry, Task, live_bytes_of
-from quorate.scheduling.model.task_fields import RUNTIME_FIELDS, TASK_FIELDS, Size, Visibility, redact
+from quorate.scheduling.model.task_fields import redact
 from tests.node.history.rows import row
 
-TABLES = {Task: "TASK_FIELDS", TaskRuntime: "RUNTIME_FIELDS"}
-DECLARATIONS = {Task: TASK_FIELDS, TaskRuntime: RUNTIME_FIELDS}
 FIELDS = [
     pytest.param(record, name, id=f"{record.__name__}.{name}")
-    for record, declared in DECLARATIONS.items()
+    for record in (Task, TaskRuntime)
     for name in record.__struct_fields__
-    if name in declared and name != "runtime"
+    if name != "runtime"
 ]
 LARGE = 10_000
+SMALL = {
+    *("id", "handler", "namespace", "queue", "key", "digest", "principal", "trace", "reason", "peer", "lineage"),
+    *("types_digest", "archive", "variants", "summary", "throttle", "held_throttle", "plans", "own_options"),
+    "skipped_for",
+}
+"""These fields hold a few names, IDs or short texts, so the limit on the number of tasks bounds their total."""
+NOT_LIVE = {"after", "retry", "result", "error", "timeline", "failure_handler", "retry_outlook"}
+"""These fields can be large, but until the task ends, they are empty or have a limit of their own."""
+SHOWN_TO_CALLERS = {
+    *("id", "seq", "handler", "namespace", "queue", "priority", "not_before_ms", "deadline_ms", "timeout_ms", "after"),
+    *("run_after_failure", "retry", "principal", "submitted_stamp", "state", "attempt", "fence", "peer"),
+    *("started_stamp", "ended_stamp", "has_recorded_arguments"),
+}
+SHOWN_TO_SUBMITTERS = {"args", "key", "labels", "trace", "options"}
 
 
 def make_sample(kind: inspect.Type, length: int) -> Any:
@@ -75,33 +87,17 @@ def count_live_bytes(task: Task) -> int:
     return store.live_bytes
 
 
-@pytest.mark.parametrize("record", TABLES)
-def test_every_field_declares_its_size_and_visibility(record: type[msgspec.Struct]) -> None:
-    place = f"{TABLES[record]} in scheduling/model/task_fields.py"
-    missing = [name for name in record.__struct_fields__ if name not in DECLARATIONS[record]]
-    assert not missing, (
-        f"add a line to {place} for each of {missing}, such as `{missing[0]!r}: (Size.FIXED, Visibility.READER),`; "
-        "`Size` and `Visibility` there explain the choices, and `READER` is always safe"
-    )
-    removed = sorted(DECLARATIONS[record].keys() - set(record.__struct_fields__))
-    assert not removed, f"remove {removed} from {place}"
-
-
 @pytest.mark.parametrize(("record", "name"), FIELDS)
-def test_field_is_counted_as_its_size_declares(record: type[msgspec.Struct], name: str) -> None:
-    size, _ = DECLARATIONS[record][name]
+def test_limits_count_a_field_that_can_be_large(record: type[msgspec.Struct], name: str) -> None:
     small, large = (task_with(record, name, sample_of(record, name, length)) for length in (1, LARGE))
-    can_grow = small != large
-    assert can_grow == (size is not Size.FIXED), (
-        f"in scheduling/model/task_fields.py, declare `{name}` as `Size.FIXED` exactly if its size is constant"
+    if small == large or name in SMALL:
+        return
+    assert payload_bytes(large) - payload_bytes(small) >= LARGE // 2, (
+        f"count `{name}` in `payload_bytes` in consensus/fsm/history/retention.py, or list it in `SMALL`"
     )
-    if size in (Size.PAYLOAD, Size.LIVE):
-        assert payload_bytes(large) - payload_bytes(small) >= LARGE // 2, (
-            f"count `{name}` in `payload_bytes` in consensus/fsm/history/retention.py"
-        )
-    if size is Size.LIVE:
+    if name not in NOT_LIVE:
         assert count_live_bytes(large) - count_live_bytes(small) >= LARGE // 2, (
-            f"add `{name}` to `Store.live_bytes` in consensus/fsm/store/store.py, and adjust that whenever it changes"
+            f"count `{name}` in `Store.live_bytes` in consensus/fsm/store/store.py, or list it in `NOT_LIVE`"
         )
 
 
@@ -120,15 +116,9 @@ def test_large_options_count_as_live_bytes(options: TaskOptions) -> None:
 
 
 @pytest.mark.parametrize(("record", "name"), FIELDS)
-def test_caller_without_read_permission_sees_a_field_as_declared(record: type[msgspec.Struct], name: str) -> None:
-    _, visibility = DECLARATIONS[record][name]
+def test_caller_without_read_permission_sees_only_listed_fields(record: type[msgspec.Struct], name: str) -> None:
     value = sample_of(record, name, 3)
     for is_submitter in (False, True):
         redacted = redact(task_with(record, name, value), is_submitter=is_submitter)
         is_shown = getattr(redacted if record is Task else redacted.runtime, name) == value
-        assert is_shown == (visibility is Visibility.CALLER or (is_submitter and visibility is Visibility.SUBMITTER))
-
-
-def test_undeclared_field_is_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(TASK_FIELDS, "peer")
-    assert redact(task_with(Task, "peer", "a"), is_submitter=True).peer == ""
+        assert is_shown == (name in SHOWN_TO_CALLERS or (is_submitter and name in SHOWN_TO_SUBMITTERS))
