@@ -74,7 +74,6 @@ def peer_settings(config: ClusterConfig, peer_id: str, installed: plugins.Instal
         shard_map=config.shard_map,
         http=config.url_of(peer),
         region=peer.region,
-        capabilities=peer.capabilities,
         version=VERSION,
         build=BUILD,
         runtime=RUNTIME,

@@ -102,10 +102,6 @@ class CapacityLedger:
         for requires in pending:
             self.hold(me, requires)
 
-    def with_resources(self, peers: list[PeerId], requires: Mapping[str, int]) -> list[PeerId]:
-        """Return the peers on which the required resources are free."""
-        return [peer for peer in peers if self._has_free(peer, requires)]
-
     def reserve(self, peer: PeerId, requires: Mapping[str, int]) -> None:
         """Set aside resources on `peer` for a task that has waited too long, so that smaller tasks do not take them.
 
@@ -114,7 +110,7 @@ class CapacityLedger:
         if peer and peer not in self._reserved:
             self._reserved[peer] = frozenset([name for name in requires if self._lacks(peer, name, requires[name])])
 
-    def _has_free(self, peer: PeerId, requires: Mapping[str, int]) -> bool:
+    def has_free(self, peer: PeerId, requires: Mapping[str, int]) -> bool:
         reserved = self._reserved.get(peer, ())
         return not any(
             self._lacks(peer, name, amount) or name in reserved for name, amount in requires.items() if amount
@@ -153,7 +149,7 @@ def list_eligible_peers(
     ]
     if task.options is None or not task.options.requires:
         return peers
-    return capacity.with_resources(peers, task.options.requires)
+    return [peer for peer in peers if capacity.has_free(peer, task.options.requires)]
 
 
 def order_peers(observed: ObservedTask, eligible: list[PeerId], slots: SlotLedger) -> list[PeerId]:

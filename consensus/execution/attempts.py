@@ -21,7 +21,7 @@ from typing import Protocol
 from quorate.consensus.execution.delegation import DelegatedClaims
 from quorate.consensus.execution.placement import NO_LOAD, LoadMeter, is_distant
 from quorate.consensus.execution.planner import Planner, UrgentQueue, find_successors, find_woken, may_wake_at_once
-from quorate.consensus.execution.plugins import DEFAULT_OPTIONS, TaskAnnotator, plan_recovery
+from quorate.consensus.execution.plugins import TaskAnnotator, plan_recovery
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.execution.staging import StagedBatches
 from quorate.consensus.fsm import PeerSession, StateMachine
@@ -58,7 +58,7 @@ from quorate.consensus.replica.ticker import Tickable
 from quorate.scheduling.model.effects import EXCEEDED_LIMITS
 from quorate.scheduling.model.hlc import clock_offset_ms
 from quorate.scheduling.model.journal import JournalPage, Restart, Suspend, WorkflowOutcome
-from quorate.scheduling.model.options import OnPartition
+from quorate.scheduling.model.options import DEFAULT_OPTIONS, OnPartition
 from quorate.scheduling.model.task import (
     NO_ROOM,
     Attempt,

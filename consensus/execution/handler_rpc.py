@@ -71,7 +71,7 @@ class HandlerRpcService:
         elif isinstance(request, GetDefaults):
             reply(self._get_defaults(request))
         elif isinstance(request, ReadJournal):
-            self._journals.read(request, reply)
+            reply(self._journals.read(request.task, request.start))
         elif isinstance(request, AppendJournal):
             self._journals.append(request, reply)
         else:

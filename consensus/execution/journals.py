@@ -15,7 +15,7 @@ from quorate.consensus.execution.drain import is_drained
 from quorate.consensus.execution.plugins import TaskAnnotator
 from quorate.consensus.fsm.store.store import ApplyResult
 from quorate.consensus.protocol.commands import AppendJournal, Done, FinishedDependency, Outcome, Refused, StageTasks
-from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES, RPC_TIMEOUT_S, ReadJournal, RpcResponse
+from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES, RPC_TIMEOUT_S, RpcResponse
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.archives import restore_archives
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, SubmissionLookup, look_up_current
@@ -37,9 +37,6 @@ class JournalService:
         self._annotator = annotator
         self._is_draining = False
         """What the running workflows were last told about a drain."""
-
-    def read(self, request: ReadJournal, respond: Respond) -> None:
-        respond(self._page(request.task, request.start))
 
     def on_applied(self, applied: ApplyResult) -> None:
         """Push new entries to the running workflows, and evict the cached ones that cannot be continued here."""
@@ -79,7 +76,7 @@ class JournalService:
         task = self._replica.machine.tasks.get(task_id)
         return task if task and task.state is State.RUNNING and task.peer == self._replica.settings.me else None
 
-    def _page(self, task: TaskId, start: int) -> RpcResponse:
+    def read(self, task: TaskId, start: int) -> RpcResponse:
         if self._running(task) is None:
             return Refused("stale_fence", f"workflow {task} is no longer running on this peer")
         return self._add_drain(self._replica.machine.workflows.read(task, start))
@@ -133,7 +130,7 @@ class JournalService:
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
             if isinstance(outcome, Done):
-                respond(self._page(request.task, request.status.seen))
+                respond(self.read(request.task, request.status.seen))
             elif not isinstance(outcome, Refused):
                 respond(outcome)
             elif outcome.reason == "stale_lookup":

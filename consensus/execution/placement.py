@@ -13,11 +13,11 @@ from collections.abc import Mapping, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.execution.plugins import DEFAULT_OPTIONS
 from quorate.consensus.fsm import PeerEligibility, StateMachine
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.records.resources import RolloutRecord
 from quorate.consensus.fsm.store.capacity import SlotUsage, is_suitable
+from quorate.scheduling.model.options import DEFAULT_OPTIONS
 from quorate.scheduling.model.rollout import select_variant
 from quorate.scheduling.model.task import AttemptOutcome, Failed, State, Succeeded, Task
 from quorate.scheduling.placement.constraints import satisfies

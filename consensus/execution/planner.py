@@ -50,7 +50,7 @@ from quorate.consensus.fsm.store.throttles import queue_key_of
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.journal import Suspend
-from quorate.scheduling.model.task import NewTask, State, Task, TaskId
+from quorate.scheduling.model.task import NewTask, State, Task, TaskId, has_failure_handler
 from quorate.scheduling.placement.strategies import SPREAD, PlacementPolicy, by_affinity
 from quorate.scheduling.policy.priority import PROMOTION_AGE_MS
 
@@ -586,7 +586,7 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
         successors.append(parent)
     if any(successor.not_before_ms > machine.scheduling_ms for successor in successors):
         return []
-    if any(map(_has_failure_handler, successors)):
+    if any(map(has_failure_handler, successors)):
         return []  # If `task` fails after all, the claim would start a failure handler that the peer may not have.
     return sorted(successors, key=lambda successor: -successor.priority)
 
@@ -594,7 +594,7 @@ def find_successors(machine: StateMachine, task: TaskId, children: Sequence[NewT
 def find_woken(machine: StateMachine, task: TaskId) -> list[Task]:
     """Return the workflow that an uncommitted signal or suspension may make ready, as its only successor."""
     workflow = machine.workflows.wakeable(task)
-    if workflow is None or queue_key_of(workflow) is not None or _has_failure_handler(workflow):
+    if workflow is None or queue_key_of(workflow) is not None or has_failure_handler(workflow):
         return []
     return [workflow]
 
@@ -606,7 +606,3 @@ def may_wake_at_once(machine: StateMachine, task: TaskId, outcome: Suspend) -> b
         return False
     is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= machine.scheduling_ms
     return is_due or bool(record.children) or record.length > outcome.status.seen
-
-
-def _has_failure_handler(task: Task | NewTask) -> bool:
-    return task.options is not None and task.options.on_failure is not None

@@ -25,9 +25,9 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.replica.replica import Replica
-from quorate.scheduling.model.options import PrecomputedRecovery, StateMachineFailure
+from quorate.scheduling.model.options import DEFAULT_OPTIONS, PrecomputedRecovery, StateMachineFailure
 from quorate.scheduling.model.rollout import select_variant
-from quorate.scheduling.model.task import Failed, NewTask, Task, TaskError, TaskId, TaskOptions
+from quorate.scheduling.model.task import Failed, NewTask, Task, TaskError, TaskId, has_failure_handler
 from quorate.scheduling.policy.priority import PriorityInputs, PriorityPolicy, evaluate_policy
 from quorate.scheduling.policy.recovery import (
     ACTIONS,
@@ -46,8 +46,6 @@ from quorate.scheduling.policy.recovery import (
 STRATEGY_NAME_CHARS = 100
 DEFAULT_RECOVERY = DefaultRecovery()
 
-
-DEFAULT_OPTIONS: Final = TaskOptions()
 
 ERROR_TYPES: Final[Mapping[StateMachineFailure, str]] = {
     "peer_lost": "PeerLost",
@@ -116,10 +114,8 @@ def _describe_failure(task: Task | NewTask, failure: FailureType, outcome: Faile
         retry_override=outcome.retry_override,
         delay_ms=outcome.delay_ms,
         retry=task.retry,
-        has_failure_handler=task.options is not None and task.options.on_failure is not None,
-        in_failure_handler=isinstance(task, Task)
-        and task.runtime is not None
-        and task.runtime.failure_handler.is_active,
+        has_failure_handler=has_failure_handler(task),
+        in_failure_handler=isinstance(task, Task) and task.is_in_failure_handler,
         dependents=dependents,
         ran_ms=outcome.ran_ms,
     )

@@ -16,12 +16,12 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.execution.attempts import Ops
-from quorate.consensus.execution.plugins import DEFAULT_OPTIONS
 from quorate.consensus.protocol.commands import SetError, SetResult, StageTasks
 from quorate.consensus.protocol.commands.reconciliation import ATTEMPTS_MAX, OfflineResult
 from quorate.consensus.replica.replica import Replica
 from quorate.scheduling.model import hlc
 from quorate.scheduling.model.hlc import clock_offset_ms
+from quorate.scheduling.model.options import DEFAULT_OPTIONS
 from quorate.scheduling.model.task import (
     Attempt,
     AttemptOutcome,

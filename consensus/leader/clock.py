@@ -125,11 +125,6 @@ class LeaderClock:
         return own_ms
 
 
-def origin_ms(wall_ms: int, now: float) -> int:
-    """Return a wall clock's offset from the local monotonic clock. The offset changes when the wall clock is set."""
-    return wall_ms - int(now * 1000)
-
-
 class SkewTracker:
     """Tracks the wall clocks of the other voters.
 
@@ -142,7 +137,7 @@ class SkewTracker:
         self._origins: dict[PeerId, tuple[float, int]] = {}
 
     def record(self, peer: PeerId, wall_ms: int, now: float) -> None:
-        self._origins[peer] = (now, origin_ms(wall_ms, now))
+        self._origins[peer] = (now, hlc.clock_offset_ms(wall_ms, now))
 
     def skip_time(self, skipped_s: Mapping[PeerId, float]) -> None:
         """Advance each known wall clock by the time that a simulator has skipped on it."""
@@ -163,7 +158,7 @@ class SkewTracker:
         Return 0 if fewer than a majority have reported their time. With an even number of clocks, the earlier of the
         two middle values is used, because it starts nothing early, unless that clock has not been set.
         """
-        own = origin_ms(wall_ms, now)
+        own = hlc.clock_offset_ms(wall_ms, now)
         origins = sorted([own, *self.recent_origins(now)])
         if len(origins) <= voters // 2:
             return 0
@@ -175,4 +170,4 @@ class SkewTracker:
         at, origin = self._origins.get(peer, (-inf, 0))
         if now - at >= self._sample_ttl_s:
             return 0
-        return origin - origin_ms(own_wall_ms, now) + self.own_from_median_ms(own_wall_ms, now, voters)
+        return origin - hlc.clock_offset_ms(own_wall_ms, now) + self.own_from_median_ms(own_wall_ms, now, voters)

@@ -30,7 +30,6 @@ class PeerSettings(RaftSettings, frozen=True, kw_only=True):
     """This peer's Raft address, as `host:port`."""
     http: str = ""
     region: str = ""
-    capabilities: tuple[str, ...] = ()
     version: str = ""
     build: str = ""
     """The version and a digest of the code, as in `0.1.0+3f9a1c0b7d2e`. Equal versions can be different builds."""

@@ -53,8 +53,6 @@ class CorruptWalError(Exception):
 
     def __init__(self, name: str, offset: int, reason: str) -> None:
         super().__init__(f"{name} is corrupt at offset {offset}: {reason}. {RECOVERY_ADVICE}")
-        self.name = name
-        self.offset = offset
 
 
 class ForeignWalError(Exception):

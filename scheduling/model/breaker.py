@@ -15,8 +15,7 @@ WINDOW_BUCKETS = 10
 
 Failures = Annotated[int, msgspec.Meta(ge=1, le=1_000_000, description="a whole number from 1 to 1,000,000")]
 Percent = Annotated[int, msgspec.Meta(ge=1, le=100, description="a whole number from 1 to 100")]
-WindowMs = Annotated[int, msgspec.Meta(ge=100, le=24 * 3600 * 1000)]
-OpenMs = Annotated[int, msgspec.Meta(ge=100, le=24 * 3600 * 1000)]
+DurationMs = Annotated[int, msgspec.Meta(ge=100, le=24 * 3600 * 1000)]
 Probes = Annotated[int, msgspec.Meta(ge=1, le=100, description="a whole number from 1 to 100")]
 
 
@@ -33,8 +32,8 @@ class BreakerRule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
 
     failures: Failures = 5
     percent: Percent = 50
-    window_ms: WindowMs = 60_000
-    open_ms: OpenMs = 30_000
+    window_ms: DurationMs = 60_000
+    open_ms: DurationMs = 30_000
     probes: Probes = 1
 
     if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from quorate.conversion.schema import ANY, Budget, Index, Indexes, Schema, check
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.handler import Handler, suggest_parameter
 from quorate.scheduling.model.islands import EMPTY_PARTITION_RULE, PartitionRule
-from quorate.scheduling.model.options import Constraint, TaskOptions, non_default_fields
+from quorate.scheduling.model.options import DEFAULT_OPTIONS, Constraint, TaskOptions, non_default_fields
 from quorate.scheduling.model.schedules import ScheduleDeclaration
 from quorate.scheduling.model.signals import SignalTypes
 from quorate.scheduling.model.task import NewTask, Retry
@@ -30,7 +30,6 @@ from quorate.scheduling.model.types import Ms, Priority
 PARAMETERS_MAX = 64
 NAME_MAX = 128
 TYPES_DIGEST_BYTES = 8
-_NO_OPTIONS = TaskOptions()
 
 ParameterName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_MAX)]
 ParameterNames = Annotated[tuple[ParameterName, ...], msgspec.Meta(max_length=PARAMETERS_MAX)]
@@ -138,9 +137,9 @@ def apply_declaration(task: NewTask, declaration: Declaration | None) -> NewTask
         task = msgspec.structs.replace(task, labels=declaration.labels | (task.labels or {}))
     if (declared := declaration.options) is None:
         return task
-    own = task.options or _NO_OPTIONS
+    own = task.options or DEFAULT_OPTIONS
     options = msgspec.structs.replace(
-        msgspec.structs.replace(declared, **non_default_fields(own, _NO_OPTIONS)),
+        msgspec.structs.replace(declared, **non_default_fields(own, DEFAULT_OPTIONS)),
         expires_in_ms=own.expires_in_ms or (0 if own.expires_at_ms else declared.expires_in_ms),
         requires=dict(sorted((declared.requires | own.requires).items())),
         where=_combine_constraints(declared.where, own.where),

@@ -152,6 +152,9 @@ class TaskOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknow
     """The longest time for which later submissions can postpone the task. 0 means no limit."""
 
 
+DEFAULT_OPTIONS = TaskOptions()
+
+
 def non_default_fields(struct: msgspec.Struct, defaults: msgspec.Struct) -> dict[str, Any]:
     """Return the fields in which a struct differs from another of the same type."""
     values = astuple(struct)

@@ -213,7 +213,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 class Task(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """The replicated record of a task. Field order is the storage format, so only append fields.
 
-    Declare the size and visibility of each field, and of each field of `TaskRuntime`, in `task_fields.py`.
+    A caller without the `read` permission sees only the fields that `task_fields.redact` names.
     """
 
     id: TaskId
@@ -362,6 +362,10 @@ def lineage_below(parent: Task) -> Lineage:
     if parent.lineage is None:
         return Lineage(parent.id, parent.namespace, parent.id, parent.namespace)
     return Lineage(parent.id, parent.namespace, parent.lineage.root, parent.lineage.root_namespace)
+
+
+def has_failure_handler(task: "Task | NewTask") -> bool:
+    return task.options is not None and task.options.on_failure is not None
 
 
 def total_args_bytes(task: "Task | NewTask") -> int:

@@ -8,7 +8,7 @@ Invariants:
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Set
+from collections.abc import Callable, Collection, Set
 
 from msgspec.structs import replace
 
@@ -36,9 +36,9 @@ class RecordedCalls:
         """An index of `_unmatched`, for the names whose calls the code has not repeated in the recorded order."""
         self._partly_completed: set[TaskId] = set()
         """The child workflows that have failed after a successful call of their own."""
-        self._rejections: dict[TaskId, Ended] = {}
+        self.rejections: dict[TaskId, Ended] = {}
         """The outcome of each child that the cluster did not create in the child's latest round."""
-        self._cancelled: set[TaskId] = set()
+        self.cancelled: set[TaskId] = set()
         self._unordered: set[TaskId] = set()
         """See `Raised.unordered`."""
 
@@ -61,12 +61,12 @@ class RecordedCalls:
         elif outcome.has_completed_calls:
             self._partly_completed.add(outcome.call)
         if outcome.rejection:
-            self._rejections[outcome.call] = outcome
+            self.rejections[outcome.call] = outcome
         else:
-            self._rejections.pop(outcome.call, None)
+            self.rejections.pop(outcome.call, None)
 
     def load_cancellation(self, call: TaskId) -> None:
-        self._cancelled.add(call)
+        self.cancelled.add(call)
 
     def rewind(self, raised: Raised, resume_timer: Callable[[Called], Called]) -> Set[TaskId]:
         """Apply a retry: forget the calls that it discards, and prepare those that it repeats. Return the latter.
@@ -86,8 +86,8 @@ class RecordedCalls:
                 next_round = self._last_rounds[call] + 1
                 records[call] = resume_timer(record) if record.kind == "timer" else replace(record, round=next_round)
         self.unfinished_children.difference_update(repeated, self.discarded)
-        self._cancelled.difference_update(repeated)
-        self._rejections = {call: ended for call, ended in self._rejections.items() if call not in repeated}
+        self.cancelled.difference_update(repeated)
+        self.rejections = {call: ended for call, ended in self.rejections.items() if call not in repeated}
         return repeated
 
     # --- Queries ---
@@ -98,12 +98,6 @@ class RecordedCalls:
 
     def has_any_round(self, call: Call) -> bool:
         return call.id in self._last_rounds
-
-    def has_cancellation(self, call: Call) -> bool:
-        return call.id in self._cancelled
-
-    def list_rejections(self) -> Iterable[Ended]:
-        return self._rejections.values()
 
     def find_effective(self) -> set[TaskId]:
         """Return the calls that may have changed something outside the workflow, apart from detached tasks."""

@@ -154,7 +154,7 @@ class RequestedCalls:
         # The record makes the cluster cancel a submitted child, and shows readers that a timer is not pending. A step
         # or a queued child needs none, because the driver ends it itself.
         needs_record = call.record.kind == "timer" or call.id in self._recorded.unfinished_children
-        if needs_record and not self._recorded.has_cancellation(call):
+        if needs_record and call.id not in self._recorded.cancelled:
             self._write_buffer.add(CallCancelled(call.id))
 
     def observe(self, call: Call) -> None:
@@ -312,7 +312,7 @@ class RequestedCalls:
 
         That is a child whose error the code has not read, or one that exceeded a limit, even if the code caught that.
         """
-        for ended in self._recorded.list_rejections():
+        for ended in self._recorded.rejections.values():
             call = self.by_id.get(ended.call)
             if call is not None and not call.is_cancelled and (ended.rejection == "limit" or not call.is_read):
                 return ended

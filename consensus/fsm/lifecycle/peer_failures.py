@@ -78,13 +78,12 @@ def record_recovery(store: Store, task: Task) -> None:
 
 def record_return(store: Store, peer: str) -> None:
     """Record in the report on a peer's latest failure, if any, when the peer first opened a session again."""
-    last = max(
-        (failure.number for failure in store.peer_failures.reports.records.values() if failure.peer == peer), default=0
-    )
-    if last and not store.peer_failures.reports.records[last].returned_elapsed:
-        store.peer_failures.reports.touch(last)
-        store.peer_failures.reports.records[last].returned_elapsed = store.now.elapsed
-        _emit(store, "returned", store.peer_failures.reports.records[last])
+    reports = store.peer_failures.reports
+    last = max((failure.number for failure in reports.records.values() if failure.peer == peer), default=0)
+    if last and not reports.records[last].returned_elapsed:
+        reports.touch(last)
+        reports.records[last].returned_elapsed = store.now.elapsed
+        _emit(store, "returned", reports.records[last])
 
 
 def _list_unserved_handlers(store: Store, tasks: Sequence[Task]) -> list[str]:

@@ -46,7 +46,7 @@ class TaskMatch(msgspec.Struct, frozen=True):
 
 def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
     """Find the task of an uploaded result, and decide whether the result is new, repeated or in conflict."""
-    task = _task_of(store, offline_result)
+    task = find_in_state(store, offline_result) or _from_history(store, offline_result)
     if task is None:
         # Some tombstones hold only a result for dependents, without the task record.
         is_new = offline_result.new is not None and offline_result.task not in store.history.tombstones.records
@@ -62,30 +62,16 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
     return TaskMatch(task, "ended" if task.is_in_failure_handler else None)
 
 
-def is_in_state(store: Store, offline_result: OfflineResult) -> bool:
-    """Return whether the task of an uploaded result is still in the replicated state.
+def find_in_state(store: Store, offline_result: OfflineResult) -> Task | None:
+    """Return the task of an uploaded result from the replicated state, by its ID or else by its idempotency key.
 
-    If it is not, the uploading peer has to search its history of ended tasks.
-    """
-    task = id_of(store, offline_result)
-    return task is not None and store.find_task(task) is not None
-
-
-def id_of(store: Store, offline_result: OfflineResult) -> TaskId | None:
-    """Return the ID of the unfinished or recently ended task to which an uploaded result belongs, or None.
-
-    The task is looked up by ID first, and then by idempotency key.
+    If it is not there, the uploading peer has to search its history of ended tasks.
     """
     if store.knows_task(offline_result.task):
-        return offline_result.task
+        return store.find_task(offline_result.task)
     new = offline_result.new
-    return store.tasks.keys.get((new.namespace, new.key)) if new is not None and new.key else None
-
-
-def _task_of(store: Store, offline_result: OfflineResult) -> Task | None:
-    """Return the task of an uploaded result, from the replicated state or else from the uploader's history."""
-    task = id_of(store, offline_result)
-    return (None if task is None else store.find_task(task)) or _from_history(store, offline_result)
+    holder = store.tasks.keys.get((new.namespace, new.key)) if new is not None and new.key else None
+    return None if holder is None else store.find_task(holder)
 
 
 def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:

@@ -11,7 +11,7 @@ Invariants:
 from quorate.consensus.fsm.reconciliation import conflicts, episodes
 from quorate.consensus.fsm.reconciliation.adoption import admit, adopt, outcome_of
 from quorate.consensus.fsm.reconciliation.conflict_policies import decide
-from quorate.consensus.fsm.reconciliation.conflicts import is_in_state, match_task
+from quorate.consensus.fsm.reconciliation.conflicts import find_in_state, match_task
 from quorate.consensus.fsm.records.conflicts import ReconciliationRecord
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.store.ownership import check_owned
@@ -97,7 +97,7 @@ def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineR
     if offline_result.new is not None and not _is_foreign(store, offline_result):
         check_owned(store, (offline_result.new.namespace,))  # If the shard is not active yet, the peer retries.
     # The uploader has searched its history for such a task, and that search must be recent enough to have found it.
-    if not is_in_state(store, offline_result):
+    if find_in_state(store, offline_result) is None:
         store.check_lookup(command.lookup_index)
     for op in offline_result.ops:
         if isinstance(op, StageTasks):

@@ -83,22 +83,12 @@ class SortedIndex(Generic[T]):
             return bisect_left(self.head, value)
         return len(self.head) + int(self._tail.bisect_left(value))
 
-    def irange(
-        self,
-        minimum: T | None,
-        maximum: T | None,
-        inclusive: tuple[bool, bool] = (True, True),
-        *,
-        reverse: bool = False,
-    ) -> Iterator[T]:
+    def irange(self, minimum: T | None, maximum: T | None, *, reverse: bool = False) -> Iterator[T]:
         """Iterate over the values between `minimum` and `maximum`. A bound of None is unlimited."""
-        with_minimum, with_maximum = inclusive
-        find_first = bisect_left if with_minimum else bisect_right
-        find_stop = bisect_right if with_maximum else bisect_left
-        first = 0 if minimum is None else find_first(self.head, minimum)
-        stop = len(self.head) if maximum is None else find_stop(self.head, maximum)
+        first = 0 if minimum is None else bisect_left(self.head, minimum)
+        stop = len(self.head) if maximum is None else bisect_right(self.head, maximum)
         from_head = self.head[first:stop]
-        from_tail = () if self._tail is None else self._tail.irange(minimum, maximum, inclusive, reverse=reverse)
+        from_tail = () if self._tail is None else self._tail.irange(minimum, maximum, reverse=reverse)
         return chain(from_tail, reversed(from_head)) if reverse else chain(from_head, from_tail)
 
     def __getitem__(self, position: int) -> T:

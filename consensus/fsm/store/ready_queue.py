@@ -259,9 +259,7 @@ class ReadyQueue:
             del self._namespaces[parent.name]
 
     def charge(self, task: Task) -> None:
-        """Count a started task against the fair shares of its namespace and queue, if several queues compete."""
-        if self.active_queues < 2:
-            return
+        """Count a started task against the fair shares of its namespace and queue."""
         queue = self._classes[_class_key(task)].queue
         parent = queue.parent
         self._scheduler.charge(parent, self._weight_of(parent.name, ""))

@@ -23,7 +23,7 @@ from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model.lifecycle import DIVERGED
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
 from quorate.scheduling.model.runtime import FailureHandlerRun
-from quorate.scheduling.model.task import State, Task, TaskError
+from quorate.scheduling.model.task import State, Task, TaskError, has_failure_handler
 from quorate.scheduling.policy.recovery import BUILT_IN, TIMEOUT_ERROR_TYPE, FailureType, RecoveryAction
 from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_retry_ms
 
@@ -175,13 +175,9 @@ def hand_back(store: Store, task: Task, op: Requeue) -> None:
         runtime_of(task).group_size = op.group_size
 
 
-def _has_failure_handler(task: Task) -> bool:
-    return task.options is not None and task.options.on_failure is not None
-
-
 def _final_action(task: Task) -> RecoveryAction:
     """Return what happens to a task that is not retried."""
-    return "failure_handler" if _has_failure_handler(task) and not task.is_in_failure_handler else "fail"
+    return "failure_handler" if has_failure_handler(task) and not task.is_in_failure_handler else "fail"
 
 
 def _apply_decision(store: Store, task: Task, error: TaskError, planned: PlannedRecovery) -> None:
@@ -205,7 +201,7 @@ def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecover
         transitions.park(store, task, coded("task.parked", strategy=planned.strategy, error=error.type))
     elif task.is_in_failure_handler:
         _end_failed(store, task)
-    elif planned.action == "failure_handler" and _has_failure_handler(task):
+    elif planned.action == "failure_handler" and has_failure_handler(task):
         _start_failure_handler(store, task, error)
     else:
         endings.fail(store, task, error, reason)

@@ -10,11 +10,10 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.scheduling.model.options import OwnOptions, TaskOptions, Throttle
+from quorate.scheduling.model.options import DEFAULT_OPTIONS, OwnOptions, TaskOptions, Throttle
 from quorate.scheduling.model.runtime import EMPTY_RUNTIME
 from quorate.scheduling.model.task import NewTask, Retry, Task
 
-_NO_OPTIONS = TaskOptions()
 _DECLARED_FIELDS: OwnOptions = ("total_timeout_ms", "requires", "where", "prefer", "on_failure")
 """The fields of `TaskOptions` that follow the declaration."""
 
@@ -59,9 +58,9 @@ def timeout_for_retry(store: Store, task: Task) -> int:
 
 def options_for_retry(store: Store, task: Task, call: NewTask | None = None) -> TaskOptions | None:
     """Return a task's options with the current declared ones and throttle. `call` is a workflow's repeated request."""
-    old = task.options or _NO_OPTIONS
+    old = task.options or DEFAULT_OPTIONS
     if call is not None:  # The workflow's code has just made the request, so all its options are current.
-        changes = {name: getattr(call.options or _NO_OPTIONS, name) for name in _DECLARED_FIELDS}
+        changes = {name: getattr(call.options or DEFAULT_OPTIONS, name) for name in _DECLARED_FIELDS}
     elif store.declaration_of(task.handler) is not None:
         declared = _find_declared_options(store, task)
         changes = {name: getattr(declared, name) for name in _DECLARED_FIELDS if name not in _list_own_options(task)}
@@ -77,7 +76,7 @@ def _list_own_options(task: Task) -> OwnOptions:
 
 def _find_current_throttle(store: Store, task: Task) -> Throttle | None:
     """Return a task's throttle with the limits that apply now, because its old ones would replace those."""
-    throttle = (task.options or _NO_OPTIONS).throttle
+    throttle = (task.options or DEFAULT_OPTIONS).throttle
     if throttle is None:
         return None  # Its claim adopts one that was declared later.
     if (declared := _find_declared_options(store, task).throttle) is not None:
@@ -88,4 +87,4 @@ def _find_current_throttle(store: Store, task: Task) -> Throttle | None:
 
 def _find_declared_options(store: Store, task: Task) -> TaskOptions:
     declared = store.declaration_of(task.handler)
-    return _NO_OPTIONS if declared is None or declared.options is None else declared.options
+    return DEFAULT_OPTIONS if declared is None or declared.options is None else declared.options

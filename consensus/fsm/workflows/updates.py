@@ -67,10 +67,9 @@ def create(store: Store, task: Task, key: str, name: str, value: bytes, *, submi
 
 def move(store: Store, number: int, run: TaskId) -> None:
     """Give a pending update to the next run. Its caller can still find it under the run that has received it."""
-    update = store.workflows.updates.records.get(number)
-    if update is not None:
-        with store.workflows.updates.edit(update):
-            update.run = run
+    update = store.workflows.updates.records[number]
+    with store.workflows.updates.edit(update):
+        update.run = run
 
 
 def settle(store: Store, number: int, state: UpdateState, detail: str = "", result: bytes = b"") -> None:

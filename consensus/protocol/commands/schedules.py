@@ -11,7 +11,6 @@ from quorate.scheduling.model.schedules import NamePart
 from quorate.scheduling.model.task import Count, Ms, TaskId
 
 Problem = Annotated[str, msgspec.Meta(max_length=500)]
-Key = Annotated[str, msgspec.Meta(max_length=200)]
 
 
 class ScheduleCommand(LogStruct, frozen=True):

@@ -238,7 +238,7 @@ def test_zeroed_sector_in_flushed_data_is_reported_as_corruption() -> None:
             copy.disk.files[name][start : start + SECTOR] = bytes(SECTOR)
             with pytest.raises(CorruptWalError) as refused:
                 copy.read()
-            assert refused.value.name == name
+            assert str(refused.value).startswith(f"{name} is corrupt")
 
 
 def test_missing_middle_segment_is_detected() -> None:

@@ -323,7 +323,7 @@ def use_failure_handler_result(patch: Patcher) -> None:
 
 def fail_without_the_failure_handler(patch: Patcher) -> None:
     """Fail a task without running its failure handler."""
-    patch.setattr(failures, "_has_failure_handler", always(False))
+    patch.setattr(failures, "has_failure_handler", always(False))
 
 
 def ignore_precomputed_recovery(patch: Patcher) -> None:

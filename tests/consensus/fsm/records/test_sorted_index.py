@@ -42,7 +42,6 @@ def test_sorted_index_matches_sorted_list(seed: int, monkeypatch: pytest.MonkeyP
         assert list(values.irange(low, high)) == [item for item in model if low <= item <= high]
         assert list(values.irange(low, None)) == [item for item in model if low <= item]
         assert list(values.irange(None, high, reverse=True)) == [item for item in model[::-1] if item <= high]
-        assert list(values.irange(low, high, (False, False))) == [item for item in model if low < item < high]
 
 
 def test_unique_index_matches_set(monkeypatch: pytest.MonkeyPatch) -> None:
