@@ -88,7 +88,9 @@ class Peer:
         self.replica = Replica(settings, ports, self.apply, self.can_apply, bootstrap=bootstrap)
         self.raft = self.replica.raft
         self.cluster = settings.cluster
-        self.new_id, self.find, self.read = self.replica.new_id, self.replica.find, self.replica.read
+        self.new_id = self.replica.new_id
+        self.find = self.replica.find
+        self.read = self.replica.read
         self.on_retired: Callable[[], None] = lambda: None
         """Called when this peer stops serving for good. See `Replica.retirement`."""
         self.on_expired_early: Callable[[list[EarlyExpiry]], None] = lambda _expiries: None
@@ -127,7 +129,9 @@ class Peer:
         self.outbox = Outbox(replica, self.intake)
         self.island = Island(replica, self.proctor, self.attempts, self.outbox)
         self.uploader = ResultUploader(replica, self.attempts, self.outbox, self.island)
-        self.submit, self.retry, self.propose = self.intake.submit, self.intake.retry, self.intake.propose
+        self.submit = self.intake.submit
+        self.retry = self.intake.retry
+        self.propose = self.intake.propose
         self.restore_checkpoint = self.intake.restore_checkpoint
         self.scheduling_ms = self.leader.scheduling_ms
         self.on_flushed = self.raft.flushed
@@ -202,7 +206,10 @@ class Peer:
         self.on_retired()
 
     def _message_handlers(self) -> Mapping[type, Callable[[PeerId, Any], object]]:
-        replica, leader, transfers, membership = self.replica, self.leader, self.transfers, self.membership
+        replica = self.replica
+        leader = self.leader
+        transfers = self.transfers
+        membership = self.membership
 
         def on_status_reply(sender: PeerId, message: messages.StatusReportReply) -> None:
             self.meter.record_round_trip(sender, self.now() - message.report_sent_at)
@@ -331,7 +338,8 @@ class Peer:
 
         The declarations must be complete, because the peer withdraws every schedule that they do not contain.
         """
-        defaults, shard_map = self.settings.task_defaults, self.settings.shard_map
+        defaults = self.settings.task_defaults
+        shard_map = self.settings.shard_map
         schedules = tuple(
             schedule
             for handler in info.declared
@@ -391,13 +399,20 @@ class Peer:
 
         Idle components are skipped with inline checks, because this is the hot path (see "Stepping" in `DESIGN.md`).
         """
-        raft, replica, leader = self.raft, self.replica, self.leader
-        ticker, reads, proposer, attempts = replica.ticker, replica.reads, replica.proposer, self.attempts
+        raft = self.raft
+        replica = self.replica
+        leader = self.leader
+        ticker = replica.ticker
+        reads = replica.reads
+        proposer = replica.proposer
+        attempts = self.attempts
         if reads.open:
             reads.has_leader = raft.leader is not None
             reads.request_index(self.now())  # The following Raft step sends the request.
         raft.step()
-        now, leader_id, term = self.now(), raft.leader, raft.term
+        now = self.now()
+        leader_id = raft.leader
+        term = raft.term
         if replica.divergence.needs_every_step:
             replica.divergence.step(now)
         if leader_id != leader.leader_id or term != leader.term:
@@ -425,7 +440,8 @@ class Peer:
 
     def wake_at(self) -> float:
         """Return the time at which `step()` must run if no input arrives."""
-        replica, attempts = self.replica, self.attempts
+        replica = self.replica
+        attempts = self.attempts
         wake = min(self.raft.wake_at(), self.leader.due, attempts.planner.due, attempts.delegated.due)
         if replica.reads.open:
             wake = min(wake, replica.reads.wake_at())
@@ -503,7 +519,9 @@ class Peer:
 
         An attempt's completion counts only if this peer has a backlog, because its next claim may depend on it.
         """
-        replica, now, pending = self.replica, self.now(), len(self.replica.proposer.pending)
+        replica = self.replica
+        now = self.now()
+        pending = len(self.replica.proposer.pending)
         attempts = self.attempts
         has_requests = (pending and (attempts.has_backlog or pending > attempts.finishing)) or replica.reads.open
         has_waiters = replica.reactor.waiters or replica.reactor.streams or replica.waiters

@@ -88,7 +88,8 @@ LAG_READY = 10_000
 def status_of(
     replica: Replica, proctor: Proctor, leader: Leader, upgrades: UpgradeManager, island: Island
 ) -> PeerStatus:
-    raft, machine = replica.raft, replica.machine
+    raft = replica.raft
+    machine = replica.machine
     silent_s = max(0.0, replica.now() - raft.leader_contact)
     members = []
     links = leader.known_links()

@@ -252,7 +252,9 @@ def _check_other_peers(config: ClusterConfig, peer_id: str | None, local: list[P
     readiness: dict[str, list[Severity]] = {shard: [] for shard in config.shards}
 
     def check_peer(peer: PeerConfig) -> list[Diagnostic]:
-        shard, name, responses = config.shard_of(peer.id), f"peer {peer.id}", list[HttpProbe]()
+        shard = config.shard_of(peer.id)
+        name = f"peer {peer.id}"
+        responses = list[HttpProbe]()
         has_raft_port = peer.raft is not None and shard in own_shards
         raft = [_run(f"{name}, Raft at {peer.raft}", prober.probe_raft, peer)] if has_raft_port else []
         ready = _run(f"{name}, HTTP at {peer.api_address}", _check_readiness, prober, peer, responses.append)
@@ -290,7 +292,8 @@ def _compare_map(prober: Prober, peer: PeerConfig) -> str:
     # The map hides conflicts from a caller with restricted access. Such a caller cannot read the ownership records.
     prober.fetch(peer, shards_api.OWNERSHIP)
     info = prober.fetch(peer, shards_api.MAP)
-    expected, actual = prober.config.shard_map, info.to_map()
+    expected = prober.config.shard_map
+    actual = info.to_map()
     fix = "use the same cluster file on all peers, and restart them; see `quorate docs operations/sharding`"
     if expected is None or actual is None:
         raise ProbeError("the peer runs without shards", fix)
@@ -353,7 +356,8 @@ def _report_voters(name: str, response: HttpProbe) -> Iterator[Diagnostic]:
 def _check_clock(response: HttpProbe, max_skew_ms: float) -> str:
     if response.ahead_ms is None:
         raise ProbeError("the response has no Date header", "compare the clocks by other means", "skipped")
-    min_skew_ms, limit = abs(response.ahead_ms) - response.uncertainty_ms, f"{max_skew_ms:g} ms"
+    min_skew_ms = abs(response.ahead_ms) - response.uncertainty_ms
+    limit = f"{max_skew_ms:g} ms"
     detail = f"clock offset {response.ahead_ms:+.0f} ms (+/- {response.uncertainty_ms:.0f} ms)"
     if min_skew_ms > max_skew_ms:
         raise ProbeError(f"{detail}; expected at most {limit}", "synchronize both clocks with NTP")

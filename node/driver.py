@@ -64,7 +64,8 @@ class EventLoopDriver:
         if self._stopped:
             return
         peer = self._peer
-        stall_s, started = peer.settings.heartbeat_s, peer.now()
+        stall_s = peer.settings.heartbeat_s
+        started = peer.now()
         if started - self._wake_at > stall_s:
             self._defer_timeouts(STALL_GRACE_FACTOR * (started - self._wake_at))
         try:
@@ -73,7 +74,8 @@ class EventLoopDriver:
             self.stop()
             self._on_error(error)
             return
-        ended, wake_at = peer.now(), peer.wake_at()
+        ended = peer.now()
+        wake_at = peer.wake_at()
         if ended - started > stall_s:
             self._defer_timeouts(STALL_GRACE_FACTOR * (ended - started))
         self._wake_at = max(ended, wake_at)

@@ -207,10 +207,12 @@ class Peer:
     async def stop(self) -> None:
         """Shut down gracefully. Running handlers get `timeouts.shutdown_s`. Does nothing if the peer is not running."""
         EMBEDDED_PEERS[:] = [peer for peer in EMBEDDED_PEERS if peer is not self._default]
-        supervisor, self._supervisor = self._supervisor, None
+        supervisor = self._supervisor
+        self._supervisor = None
         if supervisor is not None and supervisor.cancel():
             await asyncio.wait([supervisor])
-        node, stopping = self._node, self._stopping
+        node = self._node
+        stopping = self._stopping
         self._node = self._stopping = self._next_failure = None
         if stopping is not None:
             await stopping

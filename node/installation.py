@@ -90,11 +90,13 @@ class InstallationCheck:
                 f"{self._current} does not keep the stored formats, so it could misread existing data or running "
                 f"workflows: {changes}. Roll back to {self._previous or 'the previous installation'}"
             )
-        self.problem, self.is_changed = "", True
+        self.problem = ""
+        self.is_changed = True
 
     def require_self_test(self) -> None:
         """Note that a new peer has met another build, so that it needs the self-test, also after a restart."""
-        self.is_untested, self._previous = False, ""
+        self.is_untested = False
+        self._previous = ""
         self.problem = "the cluster runs another build, so this peer is running its self-test"
         with contextlib.suppress(OSError):
             self._path.unlink()
@@ -166,5 +168,6 @@ async def _find_changes() -> str:
 
 def _start_self_test() -> "subprocess.Popen[bytes]":
     # uvloop would fork this process, which runs the fork hooks of an application that embeds the peer.
-    command, pipe = [sys.executable, "-P", "-m", "quorate.selftest"], subprocess.PIPE
+    command = [sys.executable, "-P", "-m", "quorate.selftest"]
+    pipe = subprocess.PIPE
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, env=child_environment())

@@ -123,7 +123,8 @@ class SlotFilter:
 
     def update(self, sample: int) -> int:
         """Record a sample, and return the number of slots to advertise."""
-        previous, self._previous = self._previous, sample
+        previous = self._previous
+        self._previous = sample
         return max(previous, sample) if sample else 0
 
 
@@ -228,7 +229,9 @@ class Node:
             rollback_copy.discard(self.me.data)  # Rolling back one member would fork its cluster.
 
     def _open_peer(self, contents: DataDirContents | None) -> StartupRecovery:
-        loop, data, entropy = self._loop, self.me.data, SecureEntropy()
+        loop = self._loop
+        data = self.me.data
+        entropy = SecureEntropy()
         self.history = SqliteHistory(data, loop, self._on_disk_error, has_other_copies=len(self.settings.voters) > 1)
         self._storage.callback(self.history.close)
         self._history_files = identify_files(data / HISTORY_FILE)
@@ -365,7 +368,8 @@ class Node:
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
-        free, floor = self.disk.free_bytes(), self.config.limits.free_disk_bytes
+        free = self.disk.free_bytes()
+        floor = self.config.limits.free_disk_bytes
         lag_ms = self._housekeeper.repeated_lag_ms
         rejection = self.peer.clones.verdict or self.transport.rejection_reason
         return {
@@ -498,7 +502,8 @@ class Node:
         return not (self.pool.is_idle and self.startup.is_done and self.peer.machine.index == self._seen_index)
 
     def _keep_house(self) -> None:
-        now, usage_interval_s = self._loop.time(), USAGE_INTERVAL_S if self._is_busy() else MAINTENANCE_INTERVAL_S
+        now = self._loop.time()
+        usage_interval_s = USAGE_INTERVAL_S if self._is_busy() else MAINTENANCE_INTERVAL_S
         self._seen_index = self.peer.machine.index
         self._update_slots()
         self._log_faults()

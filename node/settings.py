@@ -44,7 +44,8 @@ VERSION = version("quorate")
 
 def load_plugins(config: ClusterConfig) -> plugins.Installed:
     """Load the installed plugins. Raises PluginError, or ConfigError if the cluster file names one that is missing."""
-    installed, problems = plugins.load(), []
+    installed = plugins.load()
+    problems = []
     recoveries = asdict(config.failures.recovery)
     for key, kind, name in (
         ("placement.strategy", plugins.STRATEGIES, config.placement.strategy),
@@ -63,7 +64,8 @@ def load_plugins(config: ClusterConfig) -> plugins.Installed:
 
 
 def peer_settings(config: ClusterConfig, peer_id: str, installed: plugins.Installed) -> PeerSettings:
-    peer, recoveries = config.peer(peer_id), asdict(config.failures.recovery)
+    peer = config.peer(peer_id)
+    recoveries = asdict(config.failures.recovery)
     return PeerSettings(
         **asdict(config.effective_timeouts),
         me=peer_id,

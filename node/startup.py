@@ -34,7 +34,8 @@ class StartupReporter:
     def poll(self, workers: ReadinessCheck) -> None:
         if self.is_done:
             return
-        status, now = self._peer.status(), self._peer.now()
+        status = self._peer.status()
+        now = self._peer.now()
         if status.ready and workers.ok:
             self._startup_s = now - self._started_at
             log.info("serving", state=self._state, duration_s=round(self._startup_s, 1))
@@ -42,7 +43,8 @@ class StartupReporter:
         phase = self._phase(now)
         if phase == self._logged_phase and now < self._next_log_at:
             return
-        self._logged_phase, self._next_log_at = phase, now + LOG_INTERVAL_S
+        self._logged_phase = phase
+        self._next_log_at = now + LOG_INTERVAL_S
         if (download := self._peer.raft.snapshot_download) is not None:
             received, total = download
             waiting_for = f"snapshot ({received / MB:.1f} of {total / MB:.1f} MB received)"

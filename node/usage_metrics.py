@@ -67,7 +67,9 @@ class UsageMetrics(Collector):
         yield build_gauge("quorate_certificate_expiry_timestamp_seconds", description, ["certificate"], expiry)
 
     def _sizes(self) -> Iterator[Metric]:
-        peer, machine, limits = self.peer, self.peer.machine, self.peer.machine.limits
+        peer = self.peer
+        machine = self.peer.machine
+        limits = self.peer.machine.limits
         usage = {
             "live": (machine.live_bytes, limits.live_bytes),
             "tombstones": (machine.tombstone_bytes, limits.tombstone_bytes),
@@ -99,7 +101,8 @@ class WorkflowCacheMetrics(Collector):
     workflows: CachedWorkflows
 
     def collect(self) -> Iterator[Metric]:
-        workflows, cache = self.workflows, self.workflows.cache
+        workflows = self.workflows
+        cache = self.workflows.cache
         yield GaugeMetricFamily("quorate_workflows_cached", "Waiting workflows in this peer's memory", value=len(cache))
         yield GaugeMetricFamily(
             "quorate_workflow_cache_bytes", "Estimated memory of the cached workflows", value=cache.size_bytes

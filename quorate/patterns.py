@@ -205,7 +205,8 @@ def _remove_options(arguments: Mapping[str, Any]) -> dict[str, Any]:
             return [reduce(each) for each in task]
         if isinstance(task, str):
             return [task, None]
-        handler, args = task.get("handler"), task.get("args")
+        handler = task.get("handler")
+        args = task.get("args")
         is_nested = isinstance(args, Mapping) and str(handler).startswith(RESERVED_PREFIX)
         return [handler, _remove_options(args) if is_nested else args]
 

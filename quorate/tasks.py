@@ -706,7 +706,8 @@ def _warn_of_blocking_sleep(function: Callable[..., object]) -> None:
 
 def _default_name(function: Callable[..., object]) -> str:
     """Return `module.function`. A script gets the name under which a peer would import it."""
-    name, module = getattr(function, "__name__", ""), getattr(function, "__module__", None)
+    name = getattr(function, "__name__", "")
+    module = getattr(function, "__module__", None)
     if module in ("__main__", "__mp_main__"):
         script = getattr(inspect.unwrap(function), "__globals__", {})
         stem = os.path.splitext(os.path.basename(script.get("__file__") or "__main__"))[0]

@@ -50,8 +50,11 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
         InvalidBackupError: The backup is incomplete or corrupt.
     """
     header: BackupHeader | None = None
-    parser, restore, end_seqs = SnapshotParser(), SnapshotRestore(), []
-    digest, intact = BlobHash(""), set[BlobId]()
+    parser = SnapshotParser()
+    restore = SnapshotRestore()
+    end_seqs = []
+    digest = BlobHash("")
+    intact = set[BlobId]()
     try:
         for part in backup_format.read(file):
             if isinstance(part, BackupHeader):
@@ -66,7 +69,8 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
                 digest.update(part.data)
                 if digest.blob == part.blob:
                     intact.add(part.blob)
-        snapshot, machine = parser.finish(), restore.finish()
+        snapshot = parser.finish()
+        machine = restore.finish()
     except InvalidSnapshotError as error:
         origin = f" (Quorate {header.quorate_version} wrote it at log index {header.index})" if header else ""
         raise InvalidBackupError(f"the snapshot inside the backup is invalid: {error}{origin}") from error
@@ -86,7 +90,9 @@ class BackupStream:
 
     def __init__(self, replica: Replica, needed_blobs: Mapping[int, set[BlobId]]) -> None:
         self._replica = replica
-        raft, version, wall_ms = replica.raft, replica.settings.version, replica.ports.clock.wall_ms()
+        raft = replica.raft
+        version = replica.settings.version
+        wall_ms = replica.ports.clock.wall_ms()
         index, _, size = raft.compaction.newest
         self.header = BackupHeader(VERSION, version, raft.cluster, raft.me, wall_ms, index, size, raft.lineage)
         self._release = raft.compaction.hold(index)
@@ -114,7 +120,8 @@ class BackupStream:
         for blob in self._blobs:
             self.next_blob = blob
             yield BlobChunk(blob, 0, b"")
-            record, members = replica.machine.blobs.records.get(blob), replica.raft.config.members
+            record = replica.machine.blobs.records.get(blob)
+            members = replica.raft.config.members
             # The backup omits only the blobs that are lost or unused. Reading any other one raises an error.
             is_used = blob in self._needed or (record is not None and blob in replica.machine.blobs.references)
             is_needed = is_used and (record is None or not members.keys().isdisjoint(record.holders))
@@ -126,7 +133,9 @@ class BackupStream:
 
         The pages can include tasks that ended after the snapshot was taken; a restore skips those tasks.
         """
-        last, upto, floor = 0, self._replica.machine.end_seq, self._replica.machine.deletion_floor()
+        last = 0
+        upto = self._replica.machine.end_seq
+        floor = self._replica.machine.deletion_floor()
         while rows := self._replica.ports.history.rows_between(last, upto, SLICE_BYTES):
             yield list(filter(floor.retains, rows))
             last = rows[-1].end_seq
@@ -146,7 +155,8 @@ class BackupService(WaitList):
 
     def request(self, deadline: float, reply: BackupCallback) -> None:
         """Request a backup. `reply` receives None if too many backups are open or the deadline passes."""
-        replica, index = self._replica, self._replica.raft.applied_index
+        replica = self._replica
+        index = self._replica.raft.applied_index
 
         def time_out() -> None:
             replica.blobs.backups -= 1
@@ -163,7 +173,8 @@ class BackupService(WaitList):
     def record_needed_blobs(self) -> None:
         """Remember the blobs in use, because the registry can delete them before a backup has fetched them."""
         if self.waits:
-            raft, used = self._replica.raft, self._replica.machine.blobs.in_use()
+            raft = self._replica.raft
+            used = self._replica.machine.blobs.in_use()
             self._needed[raft.applied_index] = {blob.id for blob in used if raft.config.members.keys() & blob.holders}
 
     def _has_snapshot(self, index: int) -> bool:

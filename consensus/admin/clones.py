@@ -35,7 +35,8 @@ class CloneGuard:
 
     def check_hello(self, hello: Hello) -> str | None:
         """Return the reason to reject a handshake from a second process with a peer's ID, or None."""
-        peer, now = hello.peer, self._replica.now()
+        peer = hello.peer
+        now = self._replica.now()
         if self.verdict:
             return f"this copy of peer {self._raft.me!r} is out of service, because another process has the same ID"
         if (peer, hello.incarnation) in self._clones:

@@ -31,7 +31,8 @@ class Eraser:
     def __init__(self, replica: Replica) -> None:
         self.erase_other_files: Callable[[Callable[[], None]], object] = lambda on_done: on_done()
         """Erases the files that are kept outside this layer, and then calls its argument. The driver sets it."""
-        self._replica, self._raft = replica, replica.raft
+        self._replica = replica
+        self._raft = replica.raft
         self._job = (0, "")
         """The log index of the erasure to which the stages belong, and this peer's disk ID at its start."""
         self._stages: list[Callable[[], bool]] = []
@@ -44,13 +45,16 @@ class Eraser:
         """The blobs that this peer had when it first listed them, and that it may still have to delete."""
 
     def step(self, now: float) -> None:
-        machine, disk = self._replica.machine, self._raft.disk_id
+        machine = self._replica.machine
+        disk = self._raft.disk_id
         is_done = not machine.erasure_index or machine.erased_disks.get(self._replica.settings.me) == disk
         if is_done or self._replica.retirement or self._raft.removed:
             self._poll_at = inf
             return
         if self._job != (machine.erasure_index, disk) and not self._is_waiting:
-            self._job, self._old_blobs, self._queued_at = (machine.erasure_index, disk), None, inf
+            self._job = (machine.erasure_index, disk)
+            self._old_blobs = None
+            self._queued_at = inf
             self._stages = [
                 self._await_handlers,
                 self._await_turn,
@@ -79,7 +83,8 @@ class Eraser:
         return all(self._replica.find(task) is not None for task in self._replica.machine.stopping)
 
     def _await_turn(self) -> bool:
-        machine, me = self._replica.machine, self._replica.settings.me
+        machine = self._replica.machine
+        me = self._replica.settings.me
         earlier = [peer for peer in self._raft.connected_peers() if peer < me and peer in machine.sessions]
         unfinished = [peer for peer in earlier if peer not in machine.erased_disks]
         now = self._replica.now()
@@ -129,7 +134,8 @@ class Eraser:
         def on_outcome(_outcome: Outcome, _index: int) -> None:
             self._resume()  # The report is repeated unless the state now has it.
 
-        replica, (index, disk) = self._replica, self._job
+        replica = self._replica
+        (index, disk) = self._job
         command = ReportErasure(replica.settings.me, disk, index, tuple(sorted(self._raft.config.members)))
         self._is_waiting = True
         replica.propose(command, replica.now() + REPORT_TIMEOUT_S, on_outcome)

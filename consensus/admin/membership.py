@@ -112,7 +112,8 @@ class VoterReplacer:
 
     def _live_members(self, role: str) -> list[PeerId]:
         """Return the connected members that have this role and an open session."""
-        connected, sessions = self._replica.raft.connected_peers(), self._replica.machine.sessions
+        connected = self._replica.raft.connected_peers()
+        sessions = self._replica.machine.sessions
         members = self._replica.raft.config.members
         return [peer for peer in connected if peer in sessions and peer in members and members[peer].role == role]
 
@@ -202,7 +203,8 @@ class MembershipManager:
                     pending.times_sent -= 1
 
     def _update_connections(self) -> None:
-        raft, network = self._replica.raft, self._replica.ports.network
+        raft = self._replica.raft
+        network = self._replica.ports.network
         peers = {peer: raft.address_of(peer) for peer in sorted(raft.contacts.peers)}
         if closing := raft.contacts.take_disconnects():
             # They may reconnect, for example with a new certificate after a revocation.

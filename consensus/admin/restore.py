@@ -55,7 +55,8 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     the current Unix time.
     """
     log = _open_log(disk, identity)
-    me, known = identity.peer, log.config.members
+    me = identity.peer
+    known = log.config.members
     members = _single_voter_members(me, identity.disk, known, known)
     lineage = identity.lineage.descendant(wall_ms, me, identity.disk)
     # The next start needs the record of a quarantine, to discard the digests and the history of the wrong state.
@@ -94,7 +95,9 @@ def restore_from_backup(
     known = {peer: RaftMember(member.disk) for peer, member in header.config.members.items()}
     members = _single_voter_members(identity.peer, identity.disk, listed, known)
     lineage = identity.lineage.descendant(wall_ms, identity.peer, "")
-    name, writer, parser = snapshot_name(header.index), SnapshotWriter(), SnapshotParser()
+    name = snapshot_name(header.index)
+    writer = SnapshotWriter()
+    parser = SnapshotParser()
     config = RaftConfig(header.index, members, header.config.revocations)
 
     def write(data: bytes) -> list[DiskOp]:

@@ -74,7 +74,8 @@ class SupersessionDetector:
         return None if member is None or (member.role == "learner" and not member.disk) else member
 
     def _is_credible(self, recovery: ClusterRecovery) -> bool:
-        raft, member = self._raft, self._member(recovery.peer)
+        raft = self._raft
+        member = self._member(recovery.peer)
         if member is None or (
             recovery.disk and member.disk and directory_of(recovery.disk) != directory_of(member.disk)
         ):
@@ -83,7 +84,8 @@ class SupersessionDetector:
         return not is_active
 
     def _stop_serving(self) -> None:
-        recovery, me = self._raft.lineage.superseded_by, self._replica.settings.me
+        recovery = self._raft.lineage.superseded_by
+        me = self._replica.settings.me
         assert recovery is not None
         command = "quorate recover" if recovery.disk else "quorate snapshot restore"
         reason = (

@@ -62,7 +62,9 @@ class UndecodableFilter:
             self._filter_append(sender, message)
 
     def _filter_forward(self, sender: PeerId, message: Forward) -> None:
-        ops, work, rejected = [], [], []
+        ops = []
+        work = []
+        rejected = []
         for raw, cost in zip(message.ops, chain(message.work, repeat(1)), strict=False):
             op = codec.decode_op(raw)
             if read_command(op.command) is None:
@@ -74,7 +76,8 @@ class UndecodableFilter:
         self._deliver(sender, codec.encode_message(Forward(ops, message.reserved, tuple(work))))
 
     def _filter_append(self, sender: PeerId, message: AppendEntries) -> None:
-        replica, raft = self._replica, self._replica.raft
+        replica = self._replica
+        raft = self._replica.raft
         errors = (find_decoding_error(entry) for entry, _, _ in message.entries)
         position, error = next((position, error) for position, error in enumerate(errors) if error)
         # The message counts only as a heartbeat, from which Raft decides whether its sender is the leader.
@@ -88,7 +91,8 @@ class UndecodableFilter:
 
     def ignores(self, message: Message) -> bool:
         """Return whether to drop a message because of the refused entry. Forget that entry once it is replaced."""
-        refused, replica = self.refused, self._replica
+        refused = self.refused
+        replica = self._replica
         if refused is None:
             return False
         overdue_s = replica.now() - refused.ignored_until

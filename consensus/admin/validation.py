@@ -62,7 +62,8 @@ def check_raft_message(message: RaftMessage, wall_ms: int) -> None:
 
 
 def _check_entries(message: AppendEntries) -> None:
-    previous, previous_term = message.prev_index, message.prev_term
+    previous = message.prev_index
+    previous_term = message.prev_term
     for command, index, term in message.entries:
         if index != previous + 1:
             raise MalformedMessageError(f"entries: index {index} follows index {previous}")
@@ -75,7 +76,8 @@ def _check_entries(message: AppendEntries) -> None:
             _check_config(command, index)
         elif kind not in (REGULAR, NO_OP):
             raise UndecodableError(f"entries: entry {index} has the unknown type {kind.hex()}")
-        previous, previous_term = index, term
+        previous = index
+        previous_term = term
 
 
 def _check_config(command: bytes, index: int) -> None:
@@ -186,7 +188,8 @@ class MessageValidator:
         if isinstance(command, OpenSession):
             self._check_incarnation(field, command.incarnation)
         elif isinstance(command, RaiseLevel):
-            raft, newest = self._replica.raft, self._replica.settings.levels[1]
+            raft = self._replica.raft
+            newest = self._replica.settings.levels[1]
             # The level rises only if every voter supports it. A nonvoter is not asked, and stops applying instead.
             if command.to > newest and (raft.leading or raft.is_voter(raft.me)):
                 raise MalformedMessageError(

@@ -36,7 +36,8 @@ def write_samples(level: int) -> dict[str, bytes]:
 def _write_snapshot(level: int) -> list[DiskOp]:
     store = Store()
     store.now.level = level
-    snapshot, writer = StateMachine(store).begin_snapshot(), SnapshotWriter()
+    snapshot = StateMachine(store).begin_snapshot()
+    writer = SnapshotWriter()
     frames = [writer.begin(SnapshotHeader(CLUSTER, 2, 1, initial_config({PEER: DISK})))]
     while (chunk := snapshot.chunk(FILE_BYTES)) is not None:
         frames.append(writer.chunk(chunk))

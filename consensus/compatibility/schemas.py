@@ -107,7 +107,8 @@ def _digest(data: bytes) -> str:
 
 
 def _describe(kind: Any, level: int) -> str:
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin is None:
         return _describe_class(kind, level)
     if origin is Annotated:
@@ -131,7 +132,8 @@ def _describe_class(kind: Any, level: int) -> str:
         return _describe_values(kind)
     if not issubclass(kind, msgspec.Struct):
         return str(kind.__name__)
-    config, descriptions = kind.__struct_config__, []
+    config = kind.__struct_config__
+    descriptions = []
     always_encoded = [] if config.omit_defaults else levels.fields_at(kind, levels.OLDEST)
     for position, field in enumerate(levels.fields_at(kind, level)):
         default = "" if field.required or position < len(always_encoded) else f"={_describe_default(field)}"

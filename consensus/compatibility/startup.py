@@ -82,7 +82,8 @@ def verify_data_dir(
 
 
 def _advise(identity: DiskIdentity, settings: PeerSettings, reason: str) -> str:
-    own, writer = describe_writer(settings), identity.writer
+    own = describe_writer(settings)
+    writer = identity.writer
     advice = "Install that build again, or see" if writer != own else "See"
     return (
         f"{own.label} cannot use this data directory, because {reason}. The directory was written by {writer.label}. "
@@ -121,7 +122,8 @@ def _count_replayed_bytes(contents: DataDirContents) -> int:
 def _load_snapshot(disk: Disk, contents: DataDirContents) -> StateMachine:
     if contents.snapshot is None:
         return StateMachine()
-    index, restore = contents.snapshot.index, SnapshotRestore()
+    index = contents.snapshot.index
+    restore = SnapshotRestore()
     try:
         for chunk in read_snapshot(disk, snapshot_name(index)):
             restore.feed(chunk)

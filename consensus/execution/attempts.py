@@ -97,7 +97,8 @@ def can_run_offline(task: NewTask) -> bool:
 
 def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> Attempt:
     """Build the description that the workers need to run a task whose claim was applied at the monotonic time `now`."""
-    options, runtime = task.options or DEFAULT_OPTIONS, task.runtime
+    options = task.options or DEFAULT_OPTIONS
+    runtime = task.runtime
     workflow = machine.workflows.get(task.id) if runtime is not None and runtime.has_journal else None
     is_failing = runtime is not None and runtime.failure_handler.is_active
     return Attempt(
@@ -212,7 +213,8 @@ class AttemptManager(Tickable):
     """The callbacks for attempts that run during a network partition. `Peer` sets them after construction."""
 
     def __init__(self, replica: Replica, proctor: Proctor, meter: LoadMeter, annotator: TaskAnnotator) -> None:
-        settings, ports = replica.settings, replica.ports
+        settings = replica.settings
+        ports = replica.ports
         self.slots = 0
         """The maximum number of tasks that this peer may have claimed at once, whether running or prefetched."""
         self.on_effects_rejected: Callable[[Task, TaskError], None] = lambda _task, _error: None
@@ -277,7 +279,8 @@ class AttemptManager(Tickable):
         if self.delegated.due != inf:
             self.delegated.step(now)
         if self._finish_retries:
-            retries, self._finish_retries = self._finish_retries, []
+            retries = self._finish_retries
+            self._finish_retries = []
             for finish in retries:
                 finish()
         if self._urgent:
@@ -322,7 +325,8 @@ class AttemptManager(Tickable):
         if not machine.claimable.counts:
             self._claim_new(tasks, session, is_awaited=is_awaited)
             return
-        planner, handlers = self.planner, {task.handler for task in tasks}
+        planner = self.planner
+        handlers = {task.handler for task in tasks}
         queued = {handler for handler in handlers if planner.has_backlog_everywhere(machine, handler)}
         self._claim_new([task for task in tasks if task.handler not in queued], session, is_awaited=is_awaited)
         urgent = [
@@ -356,7 +360,8 @@ class AttemptManager(Tickable):
     def _are_short(self, tasks: Sequence[NewTask], session: PeerSession, free: int, *, is_awaited: bool) -> bool:
         """Return whether this peer can finish `tasks` so soon that moving them to other peers would not pay."""
         held = len(self._held) + self.planner.claiming + len(tasks)
-        handlers, machine = {task.handler for task in tasks}, self._replica.machine
+        handlers = {task.handler for task in tasks}
+        machine = self._replica.machine
         # A workflow with short steps gains from every commit that it shares with the leader, whoever waits for it.
         if held > MAX_UNAWAITED_SHORT and not is_awaited and not all(map(machine.workflows.is_declared, handlers)):
             return False
@@ -379,7 +384,8 @@ class AttemptManager(Tickable):
 
     def _claim_in_advance(self, successors: Sequence[Task | NewTask], propose: ProposeFunction) -> None:
         """Claim the tasks that the command which was just passed to `propose` is expected to make ready."""
-        machine, me = self._replica.machine, self._settings.me
+        machine = self._replica.machine
+        me = self._settings.me
         # A workflow that still runs here receives the event, or is claimed again when it suspends.
         successors = [successor for successor in successors if successor.id not in self._held]
         if not successors or any(self.planner.has_backlog_everywhere(machine, task.handler) for task in successors):
@@ -397,7 +403,9 @@ class AttemptManager(Tickable):
 
     def _nearby_peers(self) -> list[PeerId]:
         """Return the other peers that are expected to start a task promptly if this peer claims it for them."""
-        machine, raft, me = self._replica.machine, self._replica.raft, self._settings.me
+        machine = self._replica.machine
+        raft = self._replica.raft
+        me = self._settings.me
         loads = self._replica.peer_loads
         return [
             peer
@@ -414,7 +422,8 @@ class AttemptManager(Tickable):
         return not waits and task.options is None and self.planner.can_claim_immediately(task, self._replica.machine)
 
     def _claim_urgent(self) -> None:
-        machine, me = self._replica.machine, self._settings.me
+        machine = self._replica.machine
+        me = self._settings.me
         free = self.free_slots()
         if free <= 0:
             return
@@ -456,7 +465,9 @@ class AttemptManager(Tickable):
 
     def on_events(self, events: Sequence[Event]) -> None:
         """Start the attempts that were granted to this peer, and cancel those that were revoked."""
-        me, incarnation, held = self._settings.me, self._replica.proposer.incarnation, self._held
+        me = self._settings.me
+        incarnation = self._replica.proposer.incarnation
+        held = self._held
         for event in events:
             if type(event) is not TaskEvent:
                 continue
@@ -580,7 +591,8 @@ class AttemptManager(Tickable):
         The idempotency keys and dependencies of those tasks are first looked up in the task history.
         """
         self._finishing.add((task, fence))
-        staged, deadline = self._annotator.annotate(batches.prepare()), self._replica.now() + FINISH_DEADLINE_S
+        staged = self._annotator.annotate(batches.prepare())
+        deadline = self._replica.now() + FINISH_DEADLINE_S
         then = partial(self._finish_looked_up, task, fence, batches)
         look_up_current(self._replica, staged, deadline, then, batches.namespaces)
 

@@ -109,7 +109,8 @@ class DelegatedClaims:
 
     def step(self, now: float) -> None:
         """Confirm the claims that have been acknowledged, and withdraw those that are overdue."""
-        retries, self._withdraw_retries = self._withdraw_retries, []
+        retries = self._withdraw_retries
+        self._withdraw_retries = []
         for task, fence, reason in retries:
             self.withdraw(task, fence, reason)
         if self._unacknowledged:

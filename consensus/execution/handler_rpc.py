@@ -106,13 +106,15 @@ class HandlerRpcService:
 
     def _get_defaults(self, request: GetDefaults) -> DefaultsReply:
         machine = self._replica.machine
-        handler, namespace = machine.handlers.get(request.handler), machine.namespaces.get(request.namespace)
+        handler = machine.handlers.get(request.handler)
+        namespace = machine.namespaces.get(request.namespace)
         retry = decode_retry(namespace.retry) if namespace is not None and namespace.retry else None
         declared = None if handler is None else handler.declared
         return DefaultsReply(declared, retry, machine.configs.get(request.config))
 
     def _find_task(self, request: FindTask) -> TaskReply | Refused:
-        replica, target = self._replica, request.target
+        replica = self._replica
+        target = request.target
         if self._is_in_other_shard(target):
             return Refused("cross_shard")
         if isinstance(target, str):

@@ -258,11 +258,14 @@ class LoadMeter:
         rtt_ms = min(self._rtts_ms, default=0) if leader == self._rtt_leader else 0
         decay = math.exp(-max(0.0, now - self._decayed_at) / DECAY_S)
         self._decayed_at = now
-        self._ended, self._failed, self._ran_ms = self._ended * decay, self._failed * decay, self._ran_ms * decay
+        self._ended = self._ended * decay
+        self._failed = self._failed * decay
+        self._ran_ms = self._ran_ms * decay
         load = PeerLoad(cpu=self._cpu, memory=self._memory, leader_rtt_ms=rtt_ms)
         if self._ended < 0.01:
             return load
-        failed, mean_ms = _permille(self._failed / self._ended), max(1, round(self._ran_ms / self._ended))
+        failed = _permille(self._failed / self._ended)
+        mean_ms = max(1, round(self._ran_ms / self._ended))
         return replace(load, per_minute=round(self._ended), failed=failed, mean_ms=mean_ms)
 
 

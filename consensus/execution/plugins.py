@@ -63,7 +63,8 @@ def plan_recovery(strategies: Strategies, machine: StateMachine, task: Task, out
     strategy = strategies.get(context.failure)
     decision, name = (None, BUILT_IN) if strategy is None else call_strategy(strategy, context)
     decision = decision or DEFAULT_RECOVERY.decide(context)
-    recovery_ms, is_retriable = _recovery_ms(decision, context), outcome.retry_override != "fail"
+    recovery_ms = _recovery_ms(decision, context)
+    is_retriable = outcome.retry_override != "fail"
     return PlannedRecovery(context.failure, decision.action, name, decision.delay_ms, recovery_ms, is_retriable)
 
 
@@ -202,9 +203,12 @@ class TaskAnnotator:
         if (policy := self._policy_for(task)) is None:
             return None
         if isinstance(task, Task):
-            handler, failures, deadline_ms = task.current_handler, task.failures, task.deadline_ms
+            handler = task.current_handler
+            failures = task.failures
+            deadline_ms = task.deadline_ms
         else:
-            handler, failures = task.handler, 0
+            handler = task.handler
+            failures = 0
             deadline_ms = now_ms + task.deadline_in_ms if task.deadline_in_ms else task.deadline_ms
         run_ms = self._replica.machine.expected_ms(handler)
         inputs = PriorityInputs(

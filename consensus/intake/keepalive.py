@@ -94,7 +94,8 @@ class KeepaliveBatcher:
         self._replica.propose_reserved(RenewClientSessions(silent), self._in_flight_deadline, on_outcome)
 
     def _on_done(self, sent_elapsed: int, result: KeepaliveResult) -> None:
-        sent, self._in_flight = self._in_flight, {}
+        sent = self._in_flight
+        self._in_flight = {}
         self._deadlines = sorted((keepalive.deadline, number) for number, keepalive in self._waiting.items())
         if self._waiting:
             self._send()

@@ -117,7 +117,8 @@ class Island:
 
     def tasks(self) -> AbstractSet[TaskId]:
         """Return the tasks that are running without a quorum or have results to upload."""
-        results, jobs = self.offline_log.results, self.runner.jobs
+        results = self.offline_log.results
+        jobs = self.runner.jobs
         return results.keys() | jobs.keys() if results or jobs else NO_TASKS
 
     def holds_back(self, tasks: Iterable[TaskId]) -> bool:
@@ -157,10 +158,12 @@ class Island:
         """
         if (mode := self._continued.pop((task, fence), None)) is None:
             return False
-        machine, now = self._replica.machine, self._replica.now()
+        machine = self._replica.machine
+        now = self._replica.now()
         record = machine.tasks.get(task)
         if isinstance(outcome, Succeeded):
-            ended, ops = self.runner.stamp(), success_operations(outcome)
+            ended = self.runner.stamp()
+            ops = success_operations(outcome)
             started = ended if record is None else record.started_stamp
             self._record_result(OfflineResult(task, None, fence, self._me, 1, started, ended, ops))
             return True
@@ -170,7 +173,8 @@ class Island:
         delay_ms = next_retry_ms(record.retry, task, failures, outcome.error)
         if delay_ms is None or outcome.retry_override == "fail" or record.current_handler != record.handler:
             return False
-        attempt, not_before = build_attempt(machine, record, NO_FENCE, now), now + delay_ms / 1000
+        attempt = build_attempt(machine, record, NO_FENCE, now)
+        not_before = now + delay_ms / 1000
         job = OfflineJob(attempt, record.retry, None, fence, 1, failures, record.started_stamp, not_before)
         self.runner.jobs.setdefault(task, job)
         return True
@@ -212,7 +216,8 @@ class Island:
 
         Also send heartbeats if needed, and schedule the next check.
         """
-        without_quorum_s, after_s = self.without_quorum_s, self._replica.settings.island_after_s
+        without_quorum_s = self.without_quorum_s
+        after_s = self._replica.settings.island_after_s
         max_silence_s = self._replica.settings.max_silence_s
         if without_quorum_s < max_silence_s or (self.active and self._can_elect(now)):
             self._leave()
@@ -255,12 +260,14 @@ class Island:
         self._pauses = {*self._replica.machine.pauses, *_pauses_in(self._replica.raft.unapplied_entries())}
         self._proctor.distrust(now)
         self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
-        self._queued_for, self._duplicates = None, {}
+        self._queued_for = None
+        self._duplicates = {}
         started = [task for task in self._outbox.tasks.values() if self._has_started(task.id)]
         self._first_with_key = {(task.namespace, task.key): task.id for task in started}
 
     def _leave(self) -> None:
-        self.active, self.members = False, ()
+        self.active = False
+        self.members = ()
         self._queue.clear()
         self.offline_log.mark_healed(self._replica.ports.clock.wall_ms())
 

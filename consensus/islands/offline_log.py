@@ -209,7 +209,8 @@ class OfflineLog:
             # Do not append to a file from before the last restart, because its last record may be incomplete.
             episode.files.append(f"{PREFIX}{episode.started_ms:015}-{len(episode.files):05}")
             ops.append(Create(episode.files[-1], 0))
-        name, episode.offset = episode.files[-1], offset + len(data)
+        name = episode.files[-1]
+        episode.offset = offset + len(data)
         self._apply_record(episode, record, len(data))
         self._writer.write_durably([*ops, Write(name, offset, data), Sync(name)], on_durable)
 
@@ -229,7 +230,8 @@ def read_records(data: bytes) -> Iterable[tuple[OfflineRecord, int]]:
     offset = 0
     while offset + HEADER.size <= len(data):
         size, check = HEADER.unpack_from(data, offset)
-        start, offset = offset + HEADER.size, offset + HEADER.size + size
+        start = offset + HEADER.size
+        offset = offset + HEADER.size + size
         if not size or offset > len(data) or crc32(data[start:offset]) != check:
             return
         yield msgspec.msgpack.decode(data[start:offset], type=OfflineRecord), HEADER.size + size

@@ -177,7 +177,8 @@ class Outbox:
         """The retry time of each namespace that is over its quota."""
         self.unreadable_blobs: dict[int, list[BlobId]] = {}
         """The large values to which the file of each corrupt entry still refers."""
-        disk, names = replica.ports.disk, sorted(replica.ports.disk.names())
+        disk = replica.ports.disk
+        names = sorted(replica.ports.disk.names())
         self._last_sent = int(disk.read(SENT)) if SENT in names else 0
         self._last = max(self._last_sent, int(disk.read(LAST)) if LAST in names else 0)
         for name in names:
@@ -252,7 +253,8 @@ class Outbox:
             else:
                 self._store(tasks, reply, remote, was_sent=was_sent)
 
-        replica, blobs = self._replica, blobs_in(*tasks, remote and remote.body)
+        replica = self._replica
+        blobs = blobs_in(*tasks, remote and remote.body)
         if not replica.reject_if_unavailable(reply, needs_space=True):
             replica.blobs.keep(blobs, replica.now() + SEND_TIMEOUT_S, on_kept)
 
@@ -347,7 +349,8 @@ class Outbox:
         if not self._replica.has_responsive_leader(now) or (number := next(sendable, None)) is None:
             self._pause_until = now + PAUSE_S
             return
-        entry, sent_at = self.entries[number], now
+        entry = self.entries[number]
+        sent_at = now
         self._sending = number
 
         def on_outcome(outcome: Outcome, _index: int) -> None:
@@ -355,7 +358,8 @@ class Outbox:
             self._replica.ticker.request_tick()
             if isinstance(outcome, Unknown):
                 self.maybe_delivered.setdefault(number, sent_at)
-            reason, now = outcome.reason if isinstance(outcome, Refused) else "", self._replica.now()
+            reason = outcome.reason if isinstance(outcome, Refused) else ""
+            now = self._replica.now()
             if reason in QUOTA_REJECTIONS:
                 self._full_until = {name: until for name, until in self._full_until.items() if until > now}
                 self._full_until.update({task.namespace: now + PAUSE_S for task in entry.tasks})
@@ -404,14 +408,17 @@ class Outbox:
         if isinstance(outcome, Done):
             entry.state, entry.task_ids = "delivered", tuple(map(TaskId, outcome.value))
         elif isinstance(outcome, Unknown):
-            entry.state, entry.reason = "unknown", f"unknown: {outcome.detail}"
+            entry.state = "unknown"
+            entry.reason = f"unknown: {outcome.detail}"
         else:
-            entry.state, entry.reason = "refused", f"{outcome.reason}: {outcome.detail}"
+            entry.state = "refused"
+            entry.reason = f"{outcome.reason}: {outcome.detail}"
         times = to_datetime(entry.accepted_ms), to_datetime(entry.settled_ms)
         delivery = (self._replica.settings.me, entry.number, *times, entry.reason)
         for task, task_id in zip(entry.tasks, entry.task_ids or entry.ids, strict=False):
             self.on_delivery(OutboxDelivery(task_id, task.handler, task.namespace, task.queue, task.trace, *delivery))
-        entry.tasks, entry.remote = (), None
+        entry.tasks = ()
+        entry.remote = None
         self._unsaved.append(entry.number)
         self._save()
 
@@ -439,7 +446,8 @@ class Outbox:
     def _prune_delivered(self) -> list[DiskOp]:
         """Delete the oldest delivered entries beyond the retention limits. Rejected entries are retained."""
         delivered = deque(number for number, entry in self.entries.items() if entry.state == "delivered")
-        size, ops = sum([self._sizes[number] for number in delivered]), []
+        size = sum([self._sizes[number] for number in delivered])
+        ops = []
         while len(delivered) > MAX_DELIVERED or size > MAX_DELIVERED_BYTES:
             size -= self._sizes[delivered[0]]
             ops += self._delete(delivered.popleft())

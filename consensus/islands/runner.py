@@ -127,7 +127,8 @@ class OfflineRunner:
                 self._start(job)
 
     def _start(self, job: OfflineJob) -> None:
-        job.running, job.attempts = True, job.attempts + 1
+        job.running = True
+        job.attempts = job.attempts + 1
         self.running += 1
         job.started_stamp = job.started_stamp or self.stamp()
         number = job.attempt.attempt if job.attempts == 1 else job.attempt.attempt + 1
@@ -161,7 +162,8 @@ class OfflineRunner:
         del self.jobs[job.task]
         result = None
         if ops is not None:
-            me, attempts = self._replica.settings.me, min(job.attempts, ATTEMPTS_MAX)
+            me = self._replica.settings.me
+            attempts = min(job.attempts, ATTEMPTS_MAX)
             result = OfflineResult(job.task, job.new, job.fence, me, attempts, job.started_stamp, self.stamp(), ops)
         self._report(job, result)
 

@@ -87,21 +87,26 @@ class LeaderClock:
 
     def follow(self, host_ms: int, now: float) -> int:
         """Compare the host time with the cluster's own, update `adjustments`, and return the time for timestamps."""
-        elapsed, adjustments = self.elapsed(now), self.adjustments
+        elapsed = self.elapsed(now)
+        adjustments = self.adjustments
         own_ms = max(self._origin_ms + elapsed, self._stamp >> hlc.COUNTER_BITS)
         if abs(host_ms + adjustments.setback_ms - own_ms) > self._tolerance_ms:
             wall_ms = self._follow_jump(host_ms, own_ms, elapsed)
         elif elapsed >= self._settles_at and (adjustments.setback_ms or adjustments.unconfirmed_ms):
             self.adjustments = replace(adjustments, setback_ms=0, unconfirmed_ms=0)
-            self._stamp, wall_ms = 0 if adjustments.setback_ms else self._stamp, host_ms
+            self._stamp = 0 if adjustments.setback_ms else self._stamp
+            wall_ms = host_ms
         else:
-            self._jump, wall_ms = None, own_ms if adjustments.setback_ms else host_ms
+            self._jump = None
+            wall_ms = own_ms if adjustments.setback_ms else host_ms
         self._origin_ms = wall_ms - elapsed
         return wall_ms
 
     def _follow_jump(self, host_ms: int, own_ms: int, elapsed: int) -> int:
-        old, jump_ms = self.adjustments, host_ms - own_ms
-        pending, self._jump = self._jump, None
+        old = self.adjustments
+        jump_ms = host_ms - own_ms
+        pending = self._jump
+        self._jump = None
         if host_ms < EARLIEST_PLAUSIBLE_MS and jump_ms < 0:
             return own_ms
         self._settles_at = elapsed + SETTLE_MS
@@ -162,7 +167,8 @@ class SkewTracker:
         origins = sorted([own, *self.recent_origins(now)])
         if len(origins) <= voters // 2:
             return 0
-        earlier, later = origins[(len(origins) - 1) // 2], origins[len(origins) // 2]
+        earlier = origins[(len(origins) - 1) // 2]
+        later = origins[len(origins) // 2]
         return own - (earlier if earlier + now * 1000 >= EARLIEST_PLAUSIBLE_MS else later)
 
     def from_median_ms(self, peer: PeerId, own_wall_ms: int, now: float, voters: int) -> int:

@@ -62,7 +62,8 @@ class CronScheduler:
         """Called with a schedule's name, the first of the occurrences that this leader dropped, and their number."""
 
     def step(self, now: float) -> None:
-        self._now, schedules = now, self._replica.machine.schedules
+        self._now = now
+        schedules = self._replica.machine.schedules
         if not self._replica.raft.leading:
             return
         if now >= self._retry_stalled_at:
@@ -114,7 +115,9 @@ class CronScheduler:
         self._poll_at = self._now + POLL_S
 
     def _propose(self, schedule: ScheduleRecord, now_ms: int, now: float) -> None:
-        address, name, spec = schedule.address, schedule.full_name, schedule.spec
+        address = schedule.address
+        name = schedule.full_name
+        spec = schedule.spec
         command = self._build_command(schedule, now_ms)
         self._in_flight.add(address)
 
@@ -150,7 +153,8 @@ class CronScheduler:
                 if not isinstance(outcome, Done):
                     self._poll_at = self._now + POLL_S
 
-            spec, me = schedule.spec, self._replica.proposer.me
+            spec = schedule.spec
+            me = self._replica.proposer.me
             problem = "" if next_ms else f"peer {me} cannot evaluate {spec.rule!r} in the time zone {spec.zone!r}"[:500]
             task = self._replica.new_id()
             command = FireSchedule(*address, schedule.generation, 0, 0, next_ms or 0, task, problem=problem)
@@ -166,7 +170,8 @@ class CronScheduler:
 
     def _expire_declarations(self, now: float) -> None:
         """Drop the declarations of peers that were removed from the cluster, or that missed a schedule's removal."""
-        machine, raft = self._replica.machine, self._replica.raft
+        machine = self._replica.machine
+        raft = self._replica.raft
         members = raft.config.members
         offline = {
             (raft.term, source.peer)
@@ -181,7 +186,8 @@ class CronScheduler:
                 self._replica.propose(ExpireDeclarations(peer, peer in members), now + PROPOSAL_TIMEOUT_S, ignore)
 
     def _build_command(self, schedule: ScheduleRecord, now_ms: int) -> FireSchedule:
-        spec, task = schedule.spec, self._replica.new_id()
+        spec = schedule.spec
+        task = self._replica.new_id()
         fire = partial(FireSchedule, *schedule.address, schedule.generation, schedule.next_ms, task=task)
         try:
             rule: ScheduleRule = _parse_cached(spec.rule)

@@ -86,7 +86,8 @@ class Leader:
 
     def on_leader_change(self, leader: PeerId | None, term: int) -> None:
         """React to a change of the leader, the term or the connection to the leader."""
-        self.leader_id, self.term = leader, term
+        self.leader_id = leader
+        self.term = term
         # Do not poll an unreachable leader. Reconnecting triggers this method again.
         reached = leader is not None and self._replica.raft.is_reachable(leader)
         self._replica.proposer.set_leader(leader if reached else None, term)
@@ -95,7 +96,8 @@ class Leader:
         self.due = inf
         self.transfer_policy.reset()
         if self._clock is not None:
-            batch, self._batch = self._batch, OpBatch()
+            batch = self._batch
+            self._batch = OpBatch()
             self._clock, self._bulk, self._delay = None, BulkPacer(), CommitDelay()
             self.leases.end_term()
             self._reject(chain(batch.reserved.ops, batch.regular.ops, batch.bulk.ops), "not_leader")
@@ -114,14 +116,16 @@ class Leader:
         may_leave = self._replica.stopping or ("peer", self._replica.settings.me) in self._replica.machine.pauses
         if now < self._check_at and not may_leave:
             return
-        self._check_at, self._should_check_timestamps = now + self._replica.settings.heartbeat_s / 2, True
+        self._check_at = now + self._replica.settings.heartbeat_s / 2
+        self._should_check_timestamps = True
         self._expiry_at = self.leases.next_expiry(now)
         if self._clock is not None and self._replica.machine.limits is not self._limits:
             self._sync_limits(now)
         self.transfer_policy.step(now)
 
     def _begin_term(self, now: float) -> None:
-        raft, machine = self._replica.raft, self._replica.machine
+        raft = self._replica.raft
+        machine = self._replica.machine
         if not raft.ready_to_serve or raft.applied_index < raft.last_index or not self._can_stamp(now):
             return
         # All earlier log entries are applied, so the state machine holds the latest timestamps in the log.
@@ -129,7 +133,9 @@ class Leader:
         clock = LeaderClock(machine, replica.cluster_time, self._host_ms(), replica.now())
         self._hit("lead.stamp")
         if raft.propose(self._encode_entry(clock, [], first_of_term=True)):
-            self._clock, self._clock_term, self._limits = clock, raft.term, None
+            self._clock = clock
+            self._clock_term = raft.term
+            self._limits = None
             self.leases.begin_term(now)
             self._check_at = -inf
 
@@ -148,7 +154,8 @@ class Leader:
     def _sync_limits(self, now: float) -> None:
         """Propose the limits for the whole cluster. The same limits are proposed at most once per term."""
         replica = self._replica
-        own, current = replica.settings.limits, replica.machine.limits
+        own = replica.settings.limits
+        current = replica.machine.limits
         limits, overruled_by = choose_limits(own, current, self._collect_retention())
         # Overruled limits are chosen again at every check, because the responsible voter may be removed.
         self._limits = None if overruled_by else current
@@ -229,7 +236,8 @@ class Leader:
                     return
                 for sent in frame:
                     self._replica.proposer.mark_sent(sent, now)
-                frame, size = [], 0
+                frame = []
+                size = 0
 
     def on_forward_rejected(self, _sender: PeerId, message: ForwardRejected) -> None:
         self._replica.proposer.on_rejected(message.numbers, message.reason, self._replica.now())
@@ -241,7 +249,9 @@ class Leader:
 
         Nothing is appended until the previous entry is flushed to disk. Writing a snapshot does not prevent appending.
         """
-        clock, raft, batch = self._clock, self._replica.raft, self._batch
+        clock = self._clock
+        raft = self._replica.raft
+        batch = self._batch
         self.due = inf  # A pending flush or leadership transfer triggers a step when it completes.
         if batch.regular.ops:
             self._delay.on_request(raft.commit_index)
@@ -249,8 +259,10 @@ class Leader:
             return
         if now >= self._expiry_at:
             self._expiry_at = self.leases.next_expiry(now)
-        expiry_at, bulk_at = self._expiry_at, self._bulk.next_at if batch.bulk.ops else inf
-        is_bulk, reserved = now >= bulk_at, len(batch.reserved.ops)
+        expiry_at = self._expiry_at
+        bulk_at = self._bulk.next_at if batch.bulk.ops else inf
+        is_bulk = now >= bulk_at
+        reserved = len(batch.reserved.ops)
         queued = reserved + len(batch.regular.ops)
         if not (is_bulk or queued or now >= expiry_at or self._is_due(clock, now)):
             self.due = min(self.due, bulk_at, expiry_at)
@@ -357,7 +369,8 @@ class Leader:
 
     def _is_clock_in_sync(self, other: PeerId) -> bool:
         replica = self._replica
-        wall_ms, voters = replica.ports.clock.wall_ms(), len(replica.raft.voters)
+        wall_ms = replica.ports.clock.wall_ms()
+        voters = len(replica.raft.voters)
         skew_ms = self._skew.from_median_ms(other, wall_ms, replica.now(), voters)
         return abs(skew_ms) <= replica.settings.max_skew_ms
 
@@ -388,7 +401,8 @@ class Leader:
         return self._clock_term, elapsed
 
     def _record_loads(self, loads: Mapping[PeerId, PeerLoad]) -> None:
-        members, known = self._replica.raft.config.members, self._replica.peer_loads
+        members = self._replica.raft.config.members
+        known = self._replica.peer_loads
         loads = {**known, **loads}
         known.clear()
         known.update({peer: load for peer, load in loads.items() if peer in members})
@@ -406,7 +420,8 @@ class Leader:
         lag = self._replica.raft.replication_lag()
         self._record_loads({peer: message.load})
         term, elapsed = self._observe_own_clock(now)
-        loads, renewals = self._replica.peer_loads, self._replica.renewals.since(message.renewals_since)
+        loads = self._replica.peer_loads
+        renewals = self._replica.renewals.since(message.renewals_since)
         reply = StatusReportReply(skew_ms, lag, message.sent_at, broken, loads, term, elapsed, renewals)
         self._replica.send(peer, reply)
 

@@ -140,7 +140,8 @@ class LeaseTracker:
     def begin_term(self, now: float) -> None:
         """Grant a full TTL to every session that is not silent. The entries of all earlier terms must be applied."""
         machine = self._replica.machine
-        self._stepped_at, self._stalled_s = now, 0.0
+        self._stepped_at = now
+        self._stalled_s = 0.0
         live = {name: session for name, session in machine.coordination.sessions.items() if session.state == "live"}
         self._peers, self._clients = LeaseTimers(machine.sessions, now), LeaseTimers(live, now)
         for name, session in live.items():
@@ -163,7 +164,8 @@ class LeaseTracker:
 
     def on_sessions_changed(self, peers: Iterable[PeerId], clients: Iterable[str]) -> None:
         """Start the timers of the sessions that a log entry opened, and cancel those of the sessions that it ended."""
-        machine, now = self._replica.machine, self._running_time(self._replica.now())
+        machine = self._replica.machine
+        now = self._running_time(self._replica.now())
         for peer in peers:
             if (session := machine.sessions.get(peer)) is not None:
                 self._peers.start(peer, _deadline(session, now))
@@ -189,16 +191,19 @@ class LeaseTracker:
 
     def on_keepalive(self, sender: PeerId, message: Keepalive) -> None:
         """Restart the timers, and answer once a quorum has confirmed this leader. The sender retries otherwise."""
-        replica, raft = self._replica, self._replica.raft
+        replica = self._replica
+        raft = self._replica.raft
         if not raft.leading:
             return
         replica.ports.failpoints.hit("keepalive.accept")
         # A resent keepalive does not extend the lease, so a peer that cannot hear the answers expires on time.
-        stream, identity = (sender, bool(message.clients)), (message.incarnation, message.number)
+        stream = (sender, bool(message.clients))
+        identity = (message.incarnation, message.number)
         if self._last_keepalives.get(stream) != identity:
             self._last_keepalives[stream] = identity
             self._renew(sender, message)
-        term, expiry_index = raft.term, self._expiry_index
+        term = raft.term
+        expiry_index = self._expiry_index
 
         def on_confirmed(index: int | None) -> None:
             # A deposed leader passes its waiting reads to the new leader, which has not seen this keepalive.
@@ -209,7 +214,8 @@ class LeaseTracker:
 
     def _renew(self, sender: PeerId, message: Keepalive) -> None:
         replica = self._replica
-        machine, now = replica.machine, self._running_time(replica.now())
+        machine = replica.machine
+        now = self._running_time(replica.now())
         if not message.clients:
             session = machine.sessions.get(sender)
             if session is not None and session.incarnation == message.incarnation:
@@ -252,7 +258,8 @@ class LeaseTracker:
 
     def take_expiry(self, now: float, index: int) -> Expiry:
         """Remove and return the overdue sessions for the log entry that the caller appends at `index`."""
-        machine, running = self._replica.machine, self._running_time(now) + ROUNDING_S
+        machine = self._replica.machine
+        running = self._running_time(now) + ROUNDING_S
         self._replica.ports.failpoints.hit("lease.expire")
         self._expiry_index = index
         if peers := self._peers.take_overdue(running, 1):

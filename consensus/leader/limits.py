@@ -19,9 +19,11 @@ def choose_limits(
 
     A voter whose limits are unknown is assumed to want the current ones.
     """
-    limits, overruled_by = own, {}
+    limits = own
+    overruled_by = {}
     for peer, wanted in sorted(voters.items()):
         for name in RetentionLimits.__struct_fields__:
             if (value := getattr(wanted or current, name)) > getattr(limits, name):
-                limits, overruled_by[name] = replace(limits, **{name: value}), peer
+                limits = replace(limits, **{name: value})
+                overruled_by[name] = peer
     return limits, overruled_by

@@ -37,7 +37,10 @@ class BulkPacer:
         self._pending_at = 0.0
 
     def on_appended(self, index: int, work: int, now: float) -> None:
-        self.index, self._work, self._pending_at, self.next_at = index, work, now, inf
+        self.index = index
+        self._work = work
+        self._pending_at = now
+        self.next_at = inf
 
     def observe(self, applied_index: int, now: float) -> None:
         """Check the pending operation. Call this after every Raft step while `index` is set."""
@@ -46,7 +49,8 @@ class BulkPacer:
             return
         apply_s = now - self._pending_at
         pause_s = min(apply_s, MAX_PAUSE_S)
-        self.index, self.next_at = 0, now + pause_s
+        self.index = 0
+        self.next_at = now + pause_s
         work_in_time = self._work * MAX_WAIT_S / (apply_s + pause_s) if apply_s > 0 else MAX_BULK_WORK
         self.max_queued_work = int(min(MAX_BULK_WORK, work_in_time))
 
@@ -85,7 +89,8 @@ class CommitDelay:
         # A client in a loop is occasionally late, but a client that pauses between requests must not slow others down.
         if self._hits < DELAYS_PER_MISS:
             self._resume_at = now + DELAY_BACKOFF_S
-        self._expects_request, self._hits = False, 0
+        self._expects_request = False
+        self._hits = 0
         return False
 
     def on_appended(self, index: int, ops: int, reserved_ops: int) -> None:

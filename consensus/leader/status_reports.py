@@ -31,12 +31,14 @@ class StatusReporter:
         self._due = self._next_at = now + self._replica.settings.max_silence_s
         if leader is None:
             return
-        flush_ms, lag_ms = self._replica.raft.sustained_flush_ms, int(lag_s * 1000)
+        flush_ms = self._replica.raft.sustained_flush_ms
+        lag_ms = int(lag_s * 1000)
         load = self._meter.load(now, leader)
         if leader == self._replica.settings.me:
             self._local_leader.on_own_report(flush_ms, lag_ms, load, now)
             return
-        wall_ms, unreachable = self._replica.ports.clock.wall_ms(), self._replica.raft.unreachable_members()
+        wall_ms = self._replica.ports.clock.wall_ms()
+        unreachable = self._replica.raft.unreachable_members()
         since = self._replica.cluster_time.last_reported()
         report = StatusReport(wall_ms, flush_ms, lag_ms, now, unreachable, load, since)
         if not self._replica.send(leader, report):

@@ -68,7 +68,8 @@ class TransferPolicy:
 
     def record_health(self, peer: PeerId, flush_ms: int, loop_lag_ms: int, now: float) -> None:
         """Record the disk latency and event-loop lag of any peer, including this one."""
-        rules, before = self._rules, self._samples.get(peer)
+        rules = self._rules
+        before = self._samples.get(peer)
         slowness = max(flush_ms / rules.max_fsync_ms, loop_lag_ms / rules.max_loop_lag_ms)
         is_recent = before is not None and now - before.at < self._report_ttl_s
         unchanged = before is not None and is_recent and (before.slowness < 1) == (slowness < 1)
@@ -100,7 +101,8 @@ class TransferPolicy:
 
     def candidates(self) -> list[PeerId]:
         """Return the connected, undrained voters that are nearly caught up."""
-        raft, machine = self._replica.raft, self._replica.machine
+        raft = self._replica.raft
+        machine = self._replica.machine
         connected = [peer for peer in raft.connected_peers() if raft.is_voter(peer) and not is_drained(machine, peer)]
         sound = self._replica.divergence.sound_voters()
         return [
@@ -110,14 +112,16 @@ class TransferPolicy:
         ]
 
     def _transfer_if_better_exists(self, now: float) -> None:
-        me, samples = self._replica.settings.me, self._samples
+        me = self._replica.settings.me
+        samples = self._samples
         if (own := samples.get(me)) is None:
             return
         if own.slowness < 1:
             healthy = self._healthy_candidates(now, self._rules.min_tenure_s)
             self._transfer_to_best([peer for peer in healthy if self._region_rank(peer) < self._region_rank(me)])
         elif now - own.since >= STABLE_S:
-            healthy, threshold = self._healthy_candidates(now, STABLE_S), own.slowness / MIN_IMPROVEMENT
+            healthy = self._healthy_candidates(now, STABLE_S)
+            threshold = own.slowness / MIN_IMPROVEMENT
             self._transfer_to_best([peer for peer in healthy if samples[peer].slowness <= threshold])
 
     def _healthy_candidates(self, now: float, for_s: float) -> list[PeerId]:
@@ -132,7 +136,8 @@ class TransferPolicy:
 
     def _region_rank(self, peer: PeerId) -> int:
         """Return the position of a peer's region in the preference list. Lower is better."""
-        session, regions = self._replica.machine.sessions.get(peer), self._rules.regions
+        session = self._replica.machine.sessions.get(peer)
+        regions = self._rules.regions
         region = "" if session is None else session.info.region
         return regions.index(region) if region in regions else len(regions)
 
@@ -198,7 +203,8 @@ class ManualTransfers:
 
     def _advance(self, number: int, pending: PendingTransfer, now: float) -> Outcome | None:
         raft = self._replica.raft
-        leader, term = raft.leader, raft.term
+        leader = raft.leader
+        term = raft.term
         pending.previous_leader = pending.previous_leader or leader
         if leader is not None and (leader == pending.to or (not pending.to and leader != pending.previous_leader)):
             return Done([leader])

@@ -80,7 +80,9 @@ class _StructStripper:
     """
 
     def __init__(self, kind: Kind, added: dict[str, AddedField], nested: set[str], strip_value: Strip) -> None:
-        names, defaults, config = kind.__struct_fields__, _defaults(kind), kind.__struct_config__
+        names = kind.__struct_fields__
+        defaults = _defaults(kind)
+        config = kind.__struct_config__
         omitted = defaults if config.omit_defaults and not config.array_like else {}
         self._kind = kind
         self._is_plain_array = config.array_like and not config.omit_defaults and config.tag is None
@@ -145,7 +147,8 @@ class LevelCodec:
         """Return an encoder that omits the added fields that are unset."""
         if not self._adds_fields:
             return encode_value
-        stripper_of, newest = self._stripper_of, self._newest
+        stripper_of = self._stripper_of
+        newest = self._newest
 
         def encode_stripped(value: Any) -> bytes:
             strip = stripper_of(type(value))
@@ -173,7 +176,8 @@ class LevelCodec:
             return self._strip_items
         if not issubclass(kind, msgspec.Struct):
             return None
-        added, nested = self.added_fields(kind), self._find_nested_fields(kind)
+        added = self.added_fields(kind)
+        nested = self._find_nested_fields(kind)
         if not added and not nested:
             return None
         return _StructStripper(kind, added, nested, self._strip).strip
@@ -258,7 +262,10 @@ def _truncate_struct(kind: Kind, field_count: int) -> Kind:
 
 
 _codec = LevelCodec(LEVELS)
-encode, fields_at, type_at, structs_in = _codec.encode_command, _codec.fields_at, _codec.type_at, _codec.structs_in
+encode = _codec.encode_command
+fields_at = _codec.fields_at
+type_at = _codec.type_at
+structs_in = _codec.structs_in
 pack = _codec.wrap(_encode)
 """Encode a value that another version may read."""
 canonical = _codec.wrap(msgspec.msgpack.Encoder(order="deterministic").encode)

@@ -100,7 +100,8 @@ def apply_change(
     members: Mapping[PeerId, RaftMember], change: ConfChange
 ) -> dict[PeerId, RaftMember] | ConfChangeRejection:
     """Return the members after a change. A new voter starts as a learner, and the leader promotes it later."""
-    peer, member = change.peer, members.get(change.peer)
+    peer = change.peer
+    member = members.get(change.peer)
     if change.role is None:
         if member is None:
             return ConfChangeRejection("unknown_peer", f"{peer!r} is not a member of this cluster")

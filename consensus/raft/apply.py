@@ -34,7 +34,9 @@ class Applier(RaftComponent):
 
     def apply_committed(self) -> None:
         """Apply committed entries for at most one heartbeat interval, so that the peer stays responsive."""
-        state, settings, hit = self._state, self._settings, self._failpoints.hit
+        state = self._state
+        settings = self._settings
+        hit = self._failpoints.hit
         index = state.applied_index
         last = min(state.commit_index, index + settings.apply_entries)
         left_bytes = settings.apply_bytes
@@ -52,7 +54,8 @@ class Applier(RaftComponent):
             try:
                 self._run(command, index, term)
             except UndecodableError as error:
-                state.applied_index, self.is_halted = index - 1, True
+                state.applied_index = index - 1
+                self.is_halted = True
                 self.on_halted(index, str(error))
             hit("apply.after")
             self.running = None

@@ -135,7 +135,8 @@ class Compaction(RaftComponent):
 
     def step(self) -> None:
         if self.retry_at < inf and self._clock.monotonic() >= self.retry_at:
-            self.retry_at, self._due_index = inf, 0
+            self.retry_at = inf
+            self._due_index = 0
         if self.in_progress is None:
             applied = self._state.applied_index
             is_due = applied >= self._due_index or self._log.wal.written_bytes >= self._due_bytes
@@ -165,7 +166,8 @@ class Compaction(RaftComponent):
     def _start(self) -> None:
         index = self._state.applied_index
         header = SnapshotHeader(self._state.cluster, index, self._log.term_at(index), self._log.config_at(index))
-        now, free_bytes = self._clock.monotonic(), self._state.disk.free_bytes()
+        now = self._clock.monotonic()
+        free_bytes = self._state.disk.free_bytes()
         self.in_progress = _PendingSnapshot(header, self._begin_snapshot(), now, free_bytes)
         self._state.busy = True
         self._written_before = self._log.wal.written_bytes
@@ -188,7 +190,8 @@ class Compaction(RaftComponent):
         chunk = pending.source.chunk(self._settings.snapshot_step_bytes)
         if not self._has_room(pending, len(chunk or b"")):
             self.abandon()
-            self.retry_at, self.lacks_room = started + NO_ROOM_RETRY_S, True
+            self.retry_at = started + NO_ROOM_RETRY_S
+            self.lacks_room = True
             self.on_no_room()
             return
         if chunk is None:
@@ -215,7 +218,8 @@ class Compaction(RaftComponent):
     def _end(self, pending: _PendingSnapshot) -> None:
         pending.unwritten.append(pending.writer.end())
         self._write(pending)
-        header, size = pending.header, pending.writer.size
+        header = pending.header
+        size = pending.writer.size
         self._failpoints.hit("snapshot.rename")
         self._gate.write([Sync(pending.name), Rename(pending.name, snapshot_name(header.index))])
         self.in_progress = None
@@ -244,13 +248,15 @@ class Compaction(RaftComponent):
     def on_durable(self, header: SnapshotHeader, size: int) -> None:
         """Record that a local or received snapshot is on disk."""
         if header.index < self.newest[0]:  # A local and a received snapshot can become durable in either order.
-            self._superseded[header.index], self._drop_due = self._newest_began, True
+            self._superseded[header.index] = self._newest_began
+            self._drop_due = True
         if header.index <= self.newest[0]:
             return
         if self.newest[0]:
             self._superseded[self.newest[0]] = self._newest_began
         self._newest_began = self._written_before
-        self.newest, self.lacks_room = (header.index, header.term, size), False
+        self.newest = (header.index, header.term, size)
+        self.lacks_room = False
         self._plan()
         self._drop_due = True
 

@@ -53,7 +53,8 @@ class ConfChanger(RaftComponent):
             # A new leader may not know the commit index yet, so it assumes that all earlier entries are committed.
             committed = max(commit_index, self._state.first_of_term - 1)
             self._goal = committed if first_check else self._next_goal
-            self._next_goal, self.goal_until = committed, now + self._settings.election_min_s
+            self._next_goal = committed
+            self.goal_until = now + self._settings.election_min_s
         if not self._roster.is_voter:
             if self.may_change(commit_index):
                 self._transfer_leadership(now)
@@ -87,7 +88,8 @@ class ConfChanger(RaftComponent):
 
         A voter whose disk was replaced needs two changes: it is first demoted and then promoted with the new disk.
         """
-        member, disk = self._roster.config.members[peer], self._voters.disk_of(peer)
+        member = self._roster.config.members[peer]
+        disk = self._voters.disk_of(peer)
         if disk is None or (member.role == "voter" and member.disk == disk):
             return None
         return replace(member, disk=disk, role="learner" if member.role == "voter" else "voter")

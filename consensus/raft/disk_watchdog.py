@@ -34,11 +34,13 @@ class DiskWatchdog(RaftComponent):
         """Returns the time from which an unfinished write outside Raft counts as outstanding, or infinity."""
 
     def check(self, now: float) -> None:
-        state, timeout_s = self._state, self._settings.election_max_s
+        state = self._state
+        timeout_s = self._settings.election_max_s
         since = min(self._gate.flushing_since, self.other_write_due_at())
         if now - self._checked_at > timeout_s and not state.is_disk_hung:
             self._resumed_at = now
-        stalled_s, self._checked_at = self._checked_at - max(since, self._resumed_at), now
+        stalled_s = self._checked_at - max(since, self._resumed_at)
+        self._checked_at = now
         state.flush_ms = int(max(self._gate.recent_flushes_s[-1], now - since) * 1000)
         if stalled_s < timeout_s:
             state.is_disk_hung = False

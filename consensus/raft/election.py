@@ -57,7 +57,8 @@ class ElectionManager(RaftComponent):
             return
         self._round_term = state.term + 1
         self._round = {self._roster.me} if self._voters.voter else set()
-        last, voters = (self._state.last_index, self._log.last_term), self._roster.config.voters
+        last = (self._state.last_index, self._log.last_term)
+        voters = self._roster.config.voters
         for peer in self._roster.others:
             self._wire.send(peer, PreVote(self._round_term, *last, voters[peer]))
         self._count_round()

@@ -72,9 +72,11 @@ class RaftFollower(RaftComponent):
             self._state.counters.two_leaders += 1  # This violates election safety, so ignore the message.
             return False
         if term != self._term:  # The log must be verified again against the log of a new leader.
-            self._term, self._verified = term, 0
+            self._term = term
+            self._verified = 0
             self._probe = self._acked_probe = 0
-            self._acked_epoch, self.is_deferred = -1, False
+            self._acked_epoch = -1
+            self.is_deferred = False
         self._elections.heard_from_leader()
         return True
 
@@ -84,7 +86,8 @@ class RaftFollower(RaftComponent):
             return
         if message.commit != self.leader_commit or not entries:  # Otherwise, the leader may be withholding it.
             self.commit_heard_at = self._elections.heard_leader_at
-        self._epoch, self.leader_commit = message.epoch, message.commit
+        self._epoch = message.epoch
+        self.leader_commit = message.commit
         fresh_probe = message.probe > self._probe
         if fresh_probe:
             self._probe = message.probe
@@ -143,13 +146,16 @@ class RaftFollower(RaftComponent):
             return
         if self._log.flushed_term != state.term:
             return
-        verified, flushed = self._verified, self._state.flushed_index
+        verified = self._verified
+        flushed = self._state.flushed_index
         match = verified if verified < flushed else flushed
         complete = match == verified
         if not complete and self._probe == self._acked_probe and not self._keepalive_due:
             return
-        self.ack_pending, self._keepalive_due = not complete, False
-        self._acked_probe, self._acked_epoch = self._probe, self._epoch
+        self.ack_pending = not complete
+        self._keepalive_due = False
+        self._acked_probe = self._probe
+        self._acked_epoch = self._epoch
         self._acked_at = now
         self._failpoints.hit("send.ack")
         reply = self._reply(ok=True, match=match, epoch=self._epoch, probe=self._probe)

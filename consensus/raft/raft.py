@@ -91,7 +91,8 @@ class Raft(RaftCore):
             UnauditedEngineError: The wrong version of PySyncObj is installed.
         """
         contents = self._load(self, writer or WriterBuild(), contents)
-        identity, log = self.eligibility.identity, self.log
+        identity = self.eligibility.identity
+        log = self.log
         self._build_components()
         covered = contents.covered_index
         log.covered_to(covered)
@@ -143,7 +144,8 @@ class Raft(RaftCore):
     # --- handshakes and connections
 
     def hello(self) -> Hello:
-        identity, forks = self.eligibility.identity, self.forks
+        identity = self.eligibility.identity
+        forks = self.forks
         return Hello(
             version=PROTOCOL,
             cluster=self.cluster,
@@ -353,7 +355,9 @@ class Raft(RaftCore):
 
     def _step_member(self, now: float) -> None:
         """Step the components that have work. The idle checks are inline because this is the hot path."""
-        replication, follower, roster = self.replication, self.follower, self.roster
+        replication = self.replication
+        follower = self.follower
+        roster = self.roster
         if self.leading:
             matched = max(self.engine.match_index.values(), default=0) if roster.majority > 1 else inf
             is_due = self.committed < min(self.flushed_index, matched) or now >= replication.heartbeat_at
@@ -401,7 +405,8 @@ class Raft(RaftCore):
 
     def _on_commit(self, now: float) -> None:
         self.failpoints.hit("commit.advance")
-        self._commit_seen, config = self.commit_index, self.config
+        self._commit_seen = self.commit_index
+        config = self.config
         if self.committed > self.log.saved_commit:
             self._schedule_save(now)
         if config.index > self.eligibility.identity.config_index:
@@ -479,7 +484,8 @@ class Raft(RaftCore):
 
         A member that has acknowledged nothing in this term is omitted, because its log is unknown.
         """
-        last, progress = self.last_index, self.replication.progress
+        last = self.last_index
+        progress = self.replication.progress
         return {
             peer: last - progress[peer].match if peer in progress else 0
             for peer in self.config.members

@@ -117,7 +117,8 @@ class ReadIndexTracker(RaftComponent):
         _answer(request.replies, message.index or None)
 
     def _drop_request(self) -> None:
-        request, self._request = self._request, None
+        request = self._request
+        self._request = None
         if request is not None:
             _answer(request.replies, None)
 
@@ -129,7 +130,8 @@ class ReadIndexTracker(RaftComponent):
     # --- shared
 
     def _take_waiting(self) -> list[IndexReply]:
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         return waiting
 
     def wake_at(self) -> float:

@@ -38,7 +38,8 @@ from quorate.consensus.storage.wal_recovery import Entry
 T = TypeVar("T", int, float)
 Answer = AppendEntriesReply | SnapshotReply
 
-_by_rank, _command_of = attrgetter("rank"), itemgetter(0)
+_by_rank = attrgetter("rank")
+_command_of = itemgetter(0)
 
 
 class FollowerProgress(msgspec.Struct, eq=False):
@@ -96,7 +97,8 @@ class FollowerProgress(msgspec.Struct, eq=False):
     def restart(self, last_index: int) -> None:
         """Discard everything in flight after a new connection or term."""
         self.transfer = None
-        self.flush_ms, self.rank = inf, (0, 0)
+        self.flush_ms = inf
+        self.rank = (0, 0)
         self.engine.next_index[self.peer] = last_index + 1
         self.new_epoch()
         self.floor = self.epoch
@@ -133,7 +135,8 @@ class Replication(RaftComponent):
     def _sync_contacts(self) -> None:
         """Rebuild `progress` in sorted order, which keeps the send order deterministic."""
         self._last_broadcast = None
-        before, self.progress = self.progress, {}
+        before = self.progress
+        self.progress = {}
         peers = sorted(self._state.contacts.peers)
         self._engine.set_followers(peers)
         for peer in peers:
@@ -155,7 +158,8 @@ class Replication(RaftComponent):
 
     def disconnected(self, peer: PeerId) -> None:
         if progress := self.progress.get(peer):
-            progress.connected, self._last_broadcast = False, None
+            progress.connected = False
+            self._last_broadcast = None
             progress.restart(self._state.last_index)
 
     def begin_term(self) -> None:
@@ -164,7 +168,8 @@ class Replication(RaftComponent):
             progress.voter = False
             progress.probe_echoed = 0
             progress.restart(self._state.last_index)
-        self.heartbeat_at, self.hedge_at = -inf, inf
+        self.heartbeat_at = -inf
+        self.hedge_at = inf
         self.learners = False
 
     def end_term(self) -> None:
@@ -185,7 +190,8 @@ class Replication(RaftComponent):
 
     def send(self, now: float) -> None:
         """Send pending entries, commit updates, read probes and heartbeats."""
-        last_index, commit_index = self._state.last_index, self._state.commit_index
+        last_index = self._state.last_index
+        commit_index = self._state.commit_index
         if commit_index >= self._hedged_index:
             self.hedge_at = inf
         if heartbeat := now >= self.heartbeat_at:
@@ -193,7 +199,8 @@ class Replication(RaftComponent):
             self._urgent_index = last_index + 1  # All followers race for the next entry, which ranks them again.
             self.expedite(None)
         if now >= self.hedge_at:
-            self.hedge_at, self._last_broadcast = inf, None
+            self.hedge_at = inf
+            self._last_broadcast = None
             self._urgent_index = max(self._urgent_index, last_index)
         if (last_index, commit_index, self.probe) == self._last_broadcast:
             return
@@ -203,11 +210,13 @@ class Replication(RaftComponent):
 
     def _choose_recipients(self, now: float, *, heartbeat: bool) -> list[PeerId]:
         """Return the followers that get an append now, and send snapshot chunks to those that need them."""
-        state, due = self._state, []
+        state = self._state
+        due = []
         is_committed = state.commit_index == state.last_index
         missing = 0 if is_committed else self._roster.majority - self._roster.is_voter
         for progress in sorted(self.progress.values(), key=_by_rank):
-            peer, next_index = progress.peer, self._engine.next_index[progress.peer]
+            peer = progress.peer
+            next_index = self._engine.next_index[progress.peer]
             if not progress.connected:
                 continue
             if progress.transfer is not None or next_index <= self._log.base_index:
@@ -221,12 +230,14 @@ class Replication(RaftComponent):
             if heartbeat or needs_entries or progress.commit_sent < needed_commit or progress.probe_sent < self.probe:
                 due.append(peer)
             elif has_entries and not is_committed and self.hedge_at == inf:
-                self.hedge_at, self._hedged_index = now + self._settings.hedge_s, state.last_index
+                self.hedge_at = now + self._settings.hedge_s
+                self._hedged_index = state.last_index
         return due
 
     def _send_snapshot(self, progress: FollowerProgress, now: float, *, heartbeat: bool) -> None:
         transfer = progress.transfer or SnapshotTransfer(self._state, progress.peer, self._compaction.newest, now)
-        progress.transfer, self._last_broadcast = transfer, None
+        progress.transfer = transfer
+        self._last_broadcast = None
         if now - transfer.progressed_at > STALLED_S:
             progress.transfer = None  # Restart with the newest snapshot, so that this one can be deleted.
             return
@@ -241,14 +252,16 @@ class Replication(RaftComponent):
 
     def _send_append(self, peer: PeerId, previous: int, previous_term: int, entries: list[Entry]) -> bool:
         """Send an append that PySyncObj built, and return whether the follower has room for another."""
-        progress, state = self.progress[peer], self._state
+        progress = self.progress[peer]
+        state = self._state
         if entries and self._window_is_open(progress):
             self._failpoints.hit("send.append")
             size = sum(map(len, map(_command_of, entries)))
             progress.inflight.append((entries[-1][1], size))
             progress.inflight_bytes += size
         elif entries:  # PySyncObj has no flow control, so take the entries back and send only a heartbeat.
-            entries, self._engine.next_index[peer] = [], previous + 1
+            entries = []
+            self._engine.next_index[peer] = previous + 1
         if progress.is_waiting or progress.commit_sent < self._urgent_commit or progress.probe_sent < self.probe:
             progress.commit_sent = state.commit_index  # PySyncObj's value is ahead of the disk on the only voter.
         progress.probe_sent = self.probe
@@ -285,7 +298,8 @@ class Replication(RaftComponent):
         if message.match > last_index:
             return
         progress.confirmed = progress.confirmed or current
-        progress.applied, progress.flush_ms = message.applied, message.flush_ms
+        progress.applied = message.applied
+        progress.flush_ms = message.flush_ms
         if message.is_waiting > progress.is_waiting or self._engine.next_index[sender] <= last_index:
             self._last_broadcast = None
         progress.is_waiting = message.is_waiting
@@ -348,7 +362,8 @@ class Replication(RaftComponent):
 
         PySyncObj counts the leader as having its whole log, so the indexes are capped at what the leader has flushed.
         """
-        flushed, matches = self._state.flushed_index, self._engine.match_index
+        flushed = self._state.flushed_index
+        matches = self._engine.match_index
         return {peer: min(matches[peer], flushed) if self.counts(peer) else 0 for peer in self._roster.others}
 
     def echoed_by_majority(self) -> int:

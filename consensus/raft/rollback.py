@@ -60,10 +60,12 @@ class RollbackDetector(RaftComponent):
 
     def connected(self, peer: PeerId) -> None:
         """Replace the mark of a peer that has accepted this peer's handshake."""
-        new, old = self._claimed.get(peer), self._marks.get(peer)
+        new = self._claimed.get(peer)
+        old = self._marks.get(peer)
         if new is None:
             return
-        self._marks[peer], self._positions[peer] = new, new.flushed
+        self._marks[peer] = new
+        self._positions[peer] = new.flushed
         if old is None or (old.disk, old.incarnation) != (new.disk, new.incarnation):
             contacts = self._state.contacts.peers
             self._marks = {known: mark for known, mark in self._marks.items() if known in contacts}
@@ -105,10 +107,12 @@ class RollbackDetector(RaftComponent):
 
         The incarnation changes too, because a process that was reverted with its memory would reuse operation numbers.
         """
-        core, identity = self._state, self._voters.identity
+        core = self._state
+        identity = self._voters.identity
         newest = max(identity.incarnation, mark.incarnation, generation_of(mark.disk))
         incarnation = next_incarnation(newest, core.entropy)
-        self.witness, self._is_saving = witness, True
+        self.witness = witness
+        self._is_saving = True
         core.engine.step_down()
         self._voters.change_disk(next_disk_id(identity.disk, incarnation), incarnation)
         core.contacts.disconnect(core.contacts.peers)

@@ -105,7 +105,8 @@ class SnapshotReceiver(RaftComponent):
             self.incoming = _Incoming(key, f"{INCOMING}{message.index:016x}.tmp", sender, message)
             self._state.busy = True
         incoming = self.incoming
-        incoming.sender, incoming.last = sender, message
+        incoming.sender = sender
+        incoming.last = message
         if message.data and incoming.header is None and message.offset == incoming.received:
             self._receive(incoming, message)
         self._reply(sender, message, message.index, incoming.received)
@@ -184,7 +185,8 @@ class SnapshotReceiver(RaftComponent):
             except NoDescriptorError:
                 return
             if chunk is None:
-                incoming.state, incoming.restoring = self._sink.verify(restore, header), None
+                incoming.state = self._sink.verify(restore, header)
+                incoming.restoring = None
                 self._failpoints.hit("install.rename")
                 self._gate.write([Sync(incoming.name), Rename(incoming.name, snapshot_name(header.index))])
                 self._gate.when_durable(incoming.on_renamed)

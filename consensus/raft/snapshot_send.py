@@ -28,7 +28,8 @@ class SnapshotTransfer:
 
     def send(self, now: float, epoch: int, probe: int, *, must_send: bool) -> None:
         """Send the chunks that fit in the window. If there are none and `must_send` is true, send an empty one."""
-        core, settings = self._core, self._core.settings
+        core = self._core
+        settings = self._core.settings
 
         def send_chunk(data: bytes) -> None:
             chunk = SnapshotChunk(core.term, self.index, self._term, self._sent, self._size, data, epoch, probe)
@@ -36,7 +37,8 @@ class SnapshotTransfer:
             self._sent += len(data)
 
         if self._sent > self.acknowledged and now - self._moved_at > settings.election_min_s:
-            self._sent, self._moved_at = self.acknowledged, now
+            self._sent = self.acknowledged
+            self._moved_at = now
         window = self.acknowledged + settings.inflight_chunks * settings.chunk_bytes
         for offset in range(self._sent, min(self._size, window), settings.chunk_bytes):
             try:

@@ -53,7 +53,8 @@ class LeadershipTransfer(RaftComponent):
         If only the responses are lost, the followers have received heartbeats until now, and would wait for another
         election timeout. A voter that still responds may be cut off together with this peer.
         """
-        progress, heard_at = self._replication.progress, self._engine.response_times
+        progress = self._replication.progress
+        heard_at = self._engine.response_times
         silent = [
             peer
             for peer in self._roster.others

@@ -90,10 +90,13 @@ class OpBatch:
         if op.data in self.waiting:
             return True
         if reserved:
-            queue, max_bytes, is_full = self.reserved, RESERVED_BYTES, len(self.reserved.ops) >= RESERVED_OPS
+            queue = self.reserved
+            max_bytes = RESERVED_BYTES
+            is_full = len(self.reserved.ops) >= RESERVED_OPS
         else:
             queue, max_work = (self.bulk, self.max_bulk_work) if op.work > ENTRY_WORK else (self.regular, MAX_WORK)
-            max_bytes, is_full = MAX_BYTES, bool(queue.ops) and queue.work + op.work > max_work
+            max_bytes = MAX_BYTES
+            is_full = bool(queue.ops) and queue.work + op.work > max_work
         if is_full or queue.size_bytes + len(op.data) > max_bytes:
             return False
         queue.ops.append(op)
@@ -111,11 +114,14 @@ class OpBatch:
         At least one operation is taken from each non-empty queue, so neither queue starves.
         """
         taken: list[bytes] = []
-        remaining_bytes, remaining_work = ENTRY_BYTES, ENTRY_WORK
+        remaining_bytes = ENTRY_BYTES
+        remaining_work = ENTRY_WORK
         for queue in (self.reserved, self.regular):
-            ops, is_first = queue.ops, True
+            ops = queue.ops
+            is_first = True
             while ops and (is_first or (ops[0].work <= remaining_work and len(ops[0].data) <= remaining_bytes)):
-                op, is_first = queue.pop(), False
+                op = queue.pop()
+                is_first = False
                 taken.append(op.data)
                 remaining_bytes -= len(op.data)
                 remaining_work -= op.work

@@ -123,7 +123,8 @@ class BlobTransfers:
 
     def _try_next_source(self, blob: BlobId) -> None:
         transfer = self.active[blob]
-        transfer.sources, transfer.offset = transfer.sources[1:], 0
+        transfer.sources = transfer.sources[1:]
+        transfer.offset = 0
         self._request(blob)
 
     def _end(self, blob: BlobId, is_copied: bool) -> None:
@@ -131,7 +132,8 @@ class BlobTransfers:
         self._on_ended(blob, is_copied)
 
     def on_chunk(self, sender: PeerId, chunk: BlobChunk) -> None:
-        blob, transfer = chunk.blob, self.active.get(chunk.blob)
+        blob = chunk.blob
+        transfer = self.active.get(chunk.blob)
         if (
             not transfer
             or transfer.requested_at == inf
@@ -142,7 +144,8 @@ class BlobTransfers:
             self._try_next_source(blob)
             return
         self._windows[sender].adjust(self._now() - transfer.requested_at, self._heartbeat_s)
-        transfer.offset, transfer.requested_at = chunk.offset + len(chunk.data), inf
+        transfer.offset = chunk.offset + len(chunk.data)
+        transfer.requested_at = inf
 
         def on_written(is_valid: bool | OSError) -> None:
             if is_valid is False:

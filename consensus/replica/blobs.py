@@ -279,7 +279,8 @@ class BlobStore:
         return blob in self.local and (record is None or record.awaited not in ({}, self._raft.config.voters))
 
     def _is_durable(self, blob: BlobId) -> bool:
-        record, voters = self._replica.machine.blobs.records.get(blob), self._raft.config.voters
+        record = self._replica.machine.blobs.records.get(blob)
+        voters = self._raft.config.voters
         return record is not None and not record.awaited and record.count_copies(voters) >= majority_of(voters)
 
     def _wait(
@@ -332,7 +333,8 @@ class BlobStore:
 
     def _adopt(self, blobs: Sequence[BlobId], then: Callable[[Collection[BlobId]], object]) -> None:
         """Flush those of the blobs that are in the inbox, and pass them to `then`."""
-        pending, written = dict.fromkeys(blobs), set[BlobId]()
+        pending = dict.fromkeys(blobs)
+        written = set[BlobId]()
 
         def on_adopted(blob: BlobId, result: object) -> None:
             if result is True:
@@ -419,7 +421,8 @@ class BlobStore:
         if now >= self._retry_at:
             self.on_changed(self._postponed)
             self._urgent.update({blob: None for blob in self._postponed if blob in self._unavailable})
-            self._postponed, self._retry_at = {}, inf
+            self._postponed = {}
+            self._retry_at = inf
         for request in list(self._requests):
             if (outcome := self._find_outcome(request, now)) is not None:
                 self._answer(request, outcome)
@@ -431,20 +434,23 @@ class BlobStore:
         self._start_transfers(now)
 
     def _on_read(self, index: int | None) -> None:
-        self._has_caught_up, self._is_reading = index is not None, False
+        self._has_caught_up = index is not None
+        self._is_reading = False
         if self._has_caught_up:
             self.scrubber.start()
         self._retry_at = self._replica.now() + (0 if self._has_caught_up else RETRY_S)
         self._replica.ticker.request_tick_at(self._retry_at)
 
     def _compare(self) -> None:
-        records, disk = self._replica.machine.blobs.records, self._raft.disk_id
+        records = self._replica.machine.blobs.records
+        disk = self._raft.disk_id
         member = self._raft.config.members.get(self._me)
         report: dict[BlobId, bool] = {}
         offline_blobs = cache(self.offline_blobs)
         for blob in list(islice(self._dirty, BATCH_BLOBS)):
             del self._dirty[blob]
-            record, is_local = records.get(blob), blob in self.local
+            record = records.get(blob)
+            is_local = blob in self.local
             self._track_loss(blob)
             if blob in self.damaged and (is_local or (record is None and blob not in offline_blobs())):
                 self._forget_damage(blob)
@@ -489,7 +495,8 @@ class BlobStore:
             self._jobs.run(blob, partial(self._files.remove, blob))
 
     def _start_transfers(self, now: float) -> None:
-        records, active = self._replica.machine.blobs.records, self.transfers.active
+        records = self._replica.machine.blobs.records
+        active = self.transfers.active
         connected = self._raft.connected_peers()
         self.transfers.step(now, connected)
         while len(active) < MAX_TRANSFERS and (queue := self._urgent or self._backlog):
@@ -534,7 +541,8 @@ class BlobStore:
         return True
 
     def _is_at_risk(self, record: BlobRecord, voters: Mapping[PeerId, str]) -> bool:
-        config, holders = self._raft.config, record.holders
+        config = self._raft.config
+        holders = record.holders
         is_missing = any(holders.get(peer) != voters[peer] for peer in voters.keys() - config.voters.keys())
         if not is_missing and (config.voters.keys() - voters.keys()).isdisjoint(holders):
             return False

@@ -66,5 +66,6 @@ class DigestRecorder:
     def take(self, machine: StateMachine) -> StateDigest:
         """Return the digest of the entries since the previous call."""
         digest = StateDigest(self._after, machine.index, self._outcomes, machine.state_hash)
-        self._after, self._outcomes = machine.index, 0
+        self._after = machine.index
+        self._outcomes = 0
         return digest

@@ -92,7 +92,9 @@ class DivergenceDetector:
 
     def update_peers(self) -> None:
         """Decide whom to compare with. Call this when members, connections, sessions or builds change."""
-        raft, machine, remote = self._replica.raft, self._replica.machine, self.exchange.remote
+        raft = self._replica.raft
+        machine = self._replica.machine
+        remote = self.exchange.remote
         for peer in [peer for peer in remote if peer not in raft.config.members and not raft.is_reachable(peer)]:
             self.exchange.forget(peer)
         members = [peer for peer in raft.config.members if peer != raft.me]
@@ -110,7 +112,8 @@ class DivergenceDetector:
 
     def sound_voters(self) -> list[PeerId]:
         """Return the other voters, except those that are known to be quarantined."""
-        raft, remote = self._replica.raft, self.exchange.remote
+        raft = self._replica.raft
+        remote = self.exchange.remote
         return [peer for peer in raft.roster.others if peer not in remote or not remote[peer].is_quarantined]
 
     def _build_of(self, peer: PeerId) -> str:
@@ -129,7 +132,8 @@ class DivergenceDetector:
             return False
         if not self._references:
             return True
-        remote, raft = self.exchange.remote, self._replica.raft
+        remote = self.exchange.remote
+        raft = self._replica.raft
         # A restarted peer must be able to replay its log alone, to serve stale reads and to work in an island.
         awaited = self._references if self._is_minority and not raft.is_replaying else self._awaited
         return not awaited or any(remote[peer].applied > raft.applied_index for peer in awaited if peer in remote)
@@ -162,7 +166,9 @@ class DivergenceDetector:
     # --- comparing
 
     def _hash_state(self) -> None:
-        machine, own, output = self._replica.machine, self.exchange.own, self._replica.digests.last_output
+        machine = self._replica.machine
+        own = self.exchange.own
+        output = self._replica.digests.last_output
         if output and machine.index > own.last_index and not self.quarantined and self.quarantine.pending is None:
             own.add(machine.index, machine.state_hash + output, is_upgrading=self._hashes_every_entry)
             self._compare(machine.index)
@@ -181,7 +187,8 @@ class DivergenceDetector:
             self._compare(index)
 
     def _compare(self, index: int) -> None:
-        own, raft = self.exchange.own.get(index), self._replica.raft
+        own = self.exchange.own.get(index)
+        raft = self._replica.raft
         if own is None or self.quarantined:
             return
         reported = {peer: remote.hashes.get(index) for peer, remote in self.exchange.remote.items()}

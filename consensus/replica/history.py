@@ -114,7 +114,8 @@ class HistoryBackfill:
 
     def refresh(self) -> None:
         """Determine which rows are missing. Call this at startup and after installing a snapshot."""
-        history, machine = self._history, self._replica.machine
+        history = self._history
+        machine = self._replica.machine
         if purged := machine.purged_spans():
             history.purge(purged)  # This peer may have missed the purge or crashed during it.
         self._target = machine.end_seq
@@ -163,12 +164,14 @@ class HistoryBackfill:
         present = [row for row in found if row.end_seq in wanted and not machine.is_purged(row.end_seq)]
         if count := len(wanted) - sum(map(len, purged)) - len(present):
             self.lost_rows += count
-            self.lost_at, self._lost_to = self._now(), upto_end
+            self.lost_at = self._now()
+            self._lost_to = upto_end
 
     def _check_complete(self) -> None:
         self.complete = self._complete_to >= self._target
         if self.complete:
-            vanished, self.vanished = self.vanished, {}
+            vanished = self.vanished
+            self.vanished = {}
             for task in vanished:
                 if task not in self._replica.machine.tasks:
                     self._replica.reactor.wake(task, self._find(task))
@@ -203,13 +206,15 @@ class HistoryBackfill:
         return self._written_at + WRITE_GRACE_S if self._unwritten else inf
 
     def _forget_written(self) -> None:
-        unwritten, durable = self._unwritten, self._history.readable_index()
+        unwritten = self._unwritten
+        durable = self._history.readable_index()
         while unwritten and unwritten[0][0] <= durable:
             unwritten.popleft()
             self._written_at = self._now()
 
     def _is_backlog_full(self) -> bool:
-        history, settings = self._history, self._replica.settings
+        history = self._history
+        settings = self._replica.settings
         has_many_rows = history.backlog() >= settings.history_backlog_rows
         return has_many_rows or history.backlog_bytes() >= settings.history_backlog_bytes
 

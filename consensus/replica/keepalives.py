@@ -61,7 +61,8 @@ class KeepaliveSender:
         if pending is None or pending.message.incarnation != message.incarnation:
             return
         if pending.target is not None and pending.target[0] == sender:
-            pending.index, pending.resend_at = message.index, inf
+            pending.index = message.index
+            pending.resend_at = inf
             self._ticker.request_tick()
 
     def step(self, now: float) -> None:
@@ -71,10 +72,14 @@ class KeepaliveSender:
                 del self._pending[number]
                 pending.on_done("confirmed" if self._is_confirmed(pending) else pending.timeout_result)
             elif target is None:
-                pending.target, pending.resend_at, pending.index = None, inf, None
+                pending.target = None
+                pending.resend_at = inf
+                pending.index = None
             elif target != pending.target or now >= pending.resend_at:
                 # The index from an earlier leader may belong to an entry that was never committed.
-                pending.target, pending.resend_at, pending.index = target, now + RESEND_S, None
+                pending.target = target
+                pending.resend_at = now + RESEND_S
+                pending.index = None
                 pending.timeout_result = "unanswered"
                 self._send(target[0], pending.message)
             elif pending.index is not None:
@@ -89,12 +94,14 @@ class KeepaliveSender:
 
     def abandon_all(self) -> None:
         """Fail all pending keepalives."""
-        abandoned, self._pending = self._pending, {}
+        abandoned = self._pending
+        self._pending = {}
         for pending in abandoned.values():
             pending.on_done(pending.timeout_result)
 
     def wake_at(self) -> float:
-        target, wake = self._target(), inf
+        target = self._target()
+        wake = inf
         for pending in self._pending.values():
             if pending.target != target or self._is_confirmed(pending):
                 return 0.0
@@ -117,7 +124,8 @@ class ClientRenewals:
         """The monotonic time at which this peer applied the latest `Silence` of each session that is still silent."""
 
     def record(self, renewals: Mapping[str, int]) -> None:
-        coordination, times = self._machine().coordination, self._times
+        coordination = self._machine().coordination
+        times = self._times
         for name, elapsed in renewals.items():
             if elapsed > times.get(name, 0) and coordination.renewable_session(name) is not None:
                 times.pop(name, None)

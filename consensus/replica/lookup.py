@@ -104,7 +104,8 @@ def look_up_submission(
     if shard_map is not None and (rejection := check_dependency_shards(shard_map, replica.settings.shard, tasks)):
         return rejection
     duplicates: dict[TaskId, TaskId] = {}
-    finished, recorded = _find_by_keys(replica, tasks), find_key_uses(replica, tasks)
+    finished = _find_by_keys(replica, tasks)
+    recorded = find_key_uses(replica, tasks)
     for task in tasks:
         try:
             first = finished.get(task.id) or recorded.get(task.id) or _find_sent_update(replica, task)
@@ -290,7 +291,8 @@ def find_finished(replica: Replica, task: TaskId, new: NewTask | None) -> Task |
 
 def find_addressed(replica: Replica, address: Address) -> Task | None:
     """Return the unfinished task with an address or, if the history is complete, the one that has finished last."""
-    machine, history = replica.machine, replica.ports.history
+    machine = replica.machine
+    history = replica.ports.history
     if address.handler:
         unique_key = (address.namespace, address.handler, address.key)
         found = machine.by_unique_key(unique_key) or history.find_unique_key(unique_key)
@@ -348,7 +350,8 @@ def redirect_dependencies(task: NewTask, duplicates: dict[TaskId, TaskId]) -> Ne
 
     Byte replacement is safe because task IDs have a fixed length and are random enough not to occur by accident.
     """
-    args, named = task.args, [dependency for dependency in task.after if dependency in duplicates]
+    args = task.args
+    named = [dependency for dependency in task.after if dependency in duplicates]
     if not named:
         return task
     for dependency in named:

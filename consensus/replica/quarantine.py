@@ -48,7 +48,8 @@ class Quarantine:
 
     def prepare_replay(self) -> None:
         """If the replay can end a quarantine, discard the history that was derived from the wrong state."""
-        replica, machine = self._replica, self._replica.machine
+        replica = self._replica
+        machine = self._replica.machine
         record = replica.raft.eligibility.identity.quarantine
         if record is None:
             return
@@ -86,7 +87,8 @@ class Quarantine:
 
     def check_pending(self) -> None:
         """End or renew the pending quarantine, once the replay has reached its index."""
-        record, machine = self.pending, self._replica.machine
+        record = self.pending
+        machine = self._replica.machine
         if record is None or machine.index < record.index:
             return
         if record.is_overruled or machine.state_hash == record.expected_hash:
@@ -101,7 +103,8 @@ class Quarantine:
 
     def on_snapshot_installed(self) -> None:
         """Expect the state from the leader's snapshot, which has replaced the diverged one."""
-        record, machine = self._replica.raft.eligibility.identity.quarantine, self._replica.machine
+        record = self._replica.raft.eligibility.identity.quarantine
+        machine = self._replica.machine
         if record is None or not record.expected_hash or machine.index < record.index:
             return
         # No replay can tell any more which rows of the history are sound, so all of them will be fetched again.
@@ -110,7 +113,8 @@ class Quarantine:
 
     def step(self, successors: Sequence[PeerId], reason: str) -> None:
         """Help one of the given voters to lead, and leave the cluster once the log has grown too long."""
-        replica, raft = self._replica, self._replica.raft
+        replica = self._replica
+        raft = self._replica.raft
         if replica.has_left:
             return
         if raft.compaction.is_overdue:

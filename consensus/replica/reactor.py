@@ -138,7 +138,8 @@ class Reactor:
                 self.buffered_bytes += size
 
     def _enforce_byte_limit(self) -> None:
-        large, tail = self._large, self._tail
+        large = self._large
+        tail = self._tail
         while large and (large[0][0] <= self._complete_since or self.buffered_bytes > self._capacity_bytes):
             position, size = large.popleft()
             self.buffered_bytes -= size

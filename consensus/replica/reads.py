@@ -87,7 +87,9 @@ class LinearizableReads:
 
     def _abandon_request(self, now: float) -> None:
         self._request += 1
-        in_flight, later, self._in_flight = self._in_flight, self._waiting, ReadBatch()
+        in_flight = self._in_flight
+        later = self._waiting
+        self._in_flight = ReadBatch()
         for deadline, reply in later.reads:
             in_flight.add(deadline, reply)
         self._waiting = in_flight
@@ -111,7 +113,8 @@ class LinearizableReads:
             reply(index)
 
     def wake_at(self) -> float:
-        waiting, in_flight = self._waiting, self._in_flight
+        waiting = self._waiting
+        in_flight = self._in_flight
         wake = min(waiting.deadline, in_flight.deadline)
         for _, batch in self._confirmed:
             wake = min(wake, batch.deadline)

@@ -128,7 +128,8 @@ class Replica:
 
     def open(self, writer: WriterBuild, contents: DataDirContents | None) -> StartupRecovery:
         """Load the data directory and restore the latest snapshot. See `Raft.open` for the exceptions."""
-        settings, ports = self.settings, self.ports
+        settings = self.settings
+        ports = self.ports
         recovery = self.raft.open(writer, contents)
         if recovery.snapshot_index:
             ports.failpoints.hit("recover.restore")
@@ -144,7 +145,8 @@ class Replica:
             self.raft.log.wal.save_commit(self.raft.committed, self.digests.take(self.machine))
         self.raft.log.take_digest = self._take_digest
         self.proposer = Proposer(settings.me, recovery.incarnation, settings.pending_ops, lambda: self.machine.level)
-        self.propose, self.propose_reserved = self.proposer.propose, self.proposer.propose_reserved
+        self.propose = self.proposer.propose
+        self.propose_reserved = self.proposer.propose_reserved
         self.divergence.quarantine.prepare_replay()
         self.backfill = HistoryBackfill(self)
         self.blobs = BlobStore(self, self.divergence.is_unconfirmed)
@@ -218,7 +220,8 @@ class Replica:
 
     def retire(self, refusal: Refused) -> None:
         """Leave the cluster for good, and fail the requests that are waiting for it."""
-        self.retirement, self.has_left = refusal, True
+        self.retirement = refusal
+        self.has_left = True
         self.raft.stand_down()
         for peer in self.raft.connected_peers():
             self.raft.disconnected(peer)
@@ -291,7 +294,8 @@ class Replica:
         A peer that has not caught up since it started relies on the timestamp of its last applied entry, unless its
         wall clock is evidently wrong.
         """
-        now, current_at = self.now(), self.raft.current_at
+        now = self.now()
+        current_at = self.raft.current_at
         if current_at > -inf:
             return max(0.0, now - current_at)
         entry_age_ms = self.ports.clock.wall_ms() - hlc.wall_ms_of(self.machine.stamp)

@@ -31,7 +31,8 @@ class HashLog:
     def add(self, index: int, state_hash: bytes, *, is_upgrading: bool) -> None:
         if index <= self.last_index:
             return
-        self.last_index, self._hashes[index] = index, state_hash
+        self.last_index = index
+        self._hashes[index] = state_hash
         self._indexes.append(index)
         kept = KEPT_HASHES_IN_UPGRADE if is_upgrading else KEPT_HASHES
         if len(self._indexes) > kept + KEPT_HASHES:
@@ -73,7 +74,8 @@ class HashExchange:
             remote = self.remote[sender] = RemoteHashes(report.build)
             first = max(0, self.own.last_index - KEPT_HASHES) if report.build == self._build else 0
             self._sent[sender] = (first, -1, False)
-        remote.applied, remote.is_quarantined = report.applied, report.is_quarantined
+        remote.applied = report.applied
+        remote.is_quarantined = report.is_quarantined
         for index, state_hash in report.hashes:
             remote.hashes.add(index, state_hash, is_upgrading=remote.build != self._build)
 

@@ -40,7 +40,9 @@ class Ticker:
             first: Components that run before proposals are forwarded, so their proposals leave in the same step.
             last: Components that run at the end of the step.
         """
-        self._first, self._last, self.parts = first, last, first + last
+        self._first = first
+        self._last = last
+        self.parts = first + last
 
     def request_tick(self) -> None:
         """Request a tick as soon as possible."""
@@ -88,7 +90,8 @@ class WaitList:
         self._ticker.request_tick()
 
     def step(self, now: float) -> None:
-        waits, self.waits = self.waits, []
+        waits = self.waits
+        self.waits = []
         for wait in waits:
             if wait.is_ready():
                 wait.proceed()

@@ -87,7 +87,8 @@ def read(file: Readable) -> Iterator[BackupPart]:
     digest = hashlib.blake2b(MAGIC, digest_size=32)
     if file.read(len(MAGIC)) != MAGIC:
         raise InvalidBackupError("the file is not a Quorate backup")
-    offset, has_header = len(MAGIC), False
+    offset = len(MAGIC)
+    has_header = False
     while True:
         kind, frame, payload = _next_frame(file, offset)
         if kind == _END:

@@ -87,8 +87,10 @@ class WriteAheadLog:
         self._disk = disk
         self._segment_bytes = segment_bytes
         self.segments = list(tail.segments)
-        self._last_index, self._last_term = tail.last_index, tail.last_term
-        self.term, self.vote = tail.term, tail.vote
+        self._last_index = tail.last_index
+        self._last_term = tail.last_term
+        self.term = tail.term
+        self.vote = tail.vote
         self.mark = tail.mark
         """The position up to which the write-ahead log is known to be flushed."""
         self.taken = tail.mark
@@ -112,19 +114,22 @@ class WriteAheadLog:
     def append(self, index: int, term: int, command: bytes) -> None:
         self._hit("wal.append")
         self._put(ENTRY, INDEX_TERM.pack(index, term) + command)
-        self._last_index, self._last_term = index, term
+        self._last_index = index
+        self._last_term = term
 
     def truncate(self, index: int, term_before: int) -> None:
         """Discard the entries from `index` onwards. `term_before` is the term of the preceding entry."""
         self._hit("wal.truncate")
         self._put(TRUNCATE, INDEX_TERM.pack(index, term_before))
-        self._last_index, self._last_term = index - 1, term_before
+        self._last_index = index - 1
+        self._last_term = term_before
 
     def reset(self, index: int, term: int) -> None:
         """Discard all entries and continue after `index`, which a snapshot covers."""
         self._hit("wal.reset")
         self._put(RESET, INDEX_TERM.pack(index, term))
-        self._last_index, self._last_term = index, term
+        self._last_index = index
+        self._last_term = term
 
     def save_hard_state(self, term: int, vote: str | None) -> None:
         if vote is None:
@@ -132,7 +137,8 @@ class WriteAheadLog:
         else:
             self._hit("vote.save")
         self._put(VOTE, INDEX.pack(term) + (vote or "").encode())
-        self.term, self.vote = term, vote
+        self.term = term
+        self.vote = vote
 
     def save_commit(self, index: int, digest: StateDigest | None = None) -> None:
         """Record that the entries up to `index` are committed, and the result of those that are applied."""
@@ -174,7 +180,8 @@ class WriteAheadLog:
         if self._preallocated != number or self._capacity != self._segment_bytes:
             self._ops.append(Create(segment_name(number), self._capacity))
         self._buffer = [encode_header(header)]
-        self._buffer_at, self._offset = 0, SECTOR
+        self._buffer_at = 0
+        self._offset = SECTOR
         self._number = number
         self._next_number = number + 1
         self.segments.append(Segment(number, self._last_index))
@@ -194,7 +201,8 @@ class WriteAheadLog:
         """
         self._close_buffer()
         self.pending = False
-        ops, self._ops = self._ops, []
+        ops = self._ops
+        self._ops = []
         return ops
 
     def take(self) -> list[DiskOp]:
@@ -221,5 +229,6 @@ class WriteAheadLog:
         obsolete = max([at for at, segment in enumerate(self.segments) if segment.last_index <= index], default=0)
         if obsolete:
             self._hit("wal.trim")
-        dropped, self.segments = self.segments[:obsolete], self.segments[obsolete:]
+        dropped = self.segments[:obsolete]
+        self.segments = self.segments[obsolete:]
         return [Remove(segment_name(segment.number)) for segment in dropped]

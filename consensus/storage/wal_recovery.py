@@ -161,14 +161,16 @@ class _WalReplay:
         first = chain[0].header
         self._base = (first.last_index, first.last_term)
         self._entries: list[Entry] = []
-        self._term, self._vote = first.term, first.vote
+        self._term = first.term
+        self._vote = first.vote
         self._commit_index = 0
         self._digests: list[StateDigest] = []
         self._proven = flushed
         self._bounds = {after.header.previous: after.header.previous_end for after in chain[1:]}
 
     def run(self) -> RecoveredLog:
-        end, chain = 0, []
+        end = 0
+        chain = []
         for file in self._chain:
             self._check_continues(file)
             chain.append(file)

@@ -153,7 +153,8 @@ class WithdrawnNeverStarted(TaskEventChecker):
     def end(self) -> None:
         self._started.update((start.attempt.fence, start) for start in self.unread(self.world.started_attempts))
         for fence in sorted(self._withdrawn & self._started.keys()):
-            peer, task = self._started[fence].peer, self._started[fence].attempt.task
+            peer = self._started[fence].peer
+            task = self._started[fence].attempt.task
             raise self.violation(f"peer {peer} started task {task} with the withdrawn claim {fence}")
 
 
@@ -197,7 +198,8 @@ class RetriesEnforced(TaskEventChecker):
     def _check_lost(self, event: TaskEvent) -> None:
         self._lost[event.task] += 1
         assert self.progress.current.state is not None
-        lost, limit = self._lost[event.task], self.progress.current.state.limits.poison_limit
+        lost = self._lost[event.task]
+        limit = self.progress.current.state.limits.poison_limit
         if event.kind == "quarantined" and lost < limit:
             raise self.bad_entry(
                 f"quarantines task {event.task} after only {lost} attempts were lost to peer failures; the threshold "
@@ -205,7 +207,8 @@ class RetriesEnforced(TaskEventChecker):
             )
 
     def _check(self, event: TaskEvent) -> None:
-        retry, retried = event.record.retry, self._retried[event.task]
+        retry = event.record.retry
+        retried = self._retried[event.task]
         max_retries = 0 if retry is None else retry.max
         if retried > max_retries:
             raise self.bad_entry(f"schedules retry {retried} of task {event.task}; the limit is {max_retries}")
@@ -213,7 +216,9 @@ class RetriesEnforced(TaskEventChecker):
             self._check_failed(event)
 
     def _check_failed(self, event: TaskEvent) -> None:
-        retry, retried, error = event.record.retry, self._retried[event.task], event.record.error
+        retry = event.record.retry
+        retried = self._retried[event.task]
+        error = event.record.error
         if self.may_fail_early or retry is None or error is None or error.type in EXTERNAL_ERRORS:
             return
         if retried < retry.max and is_retryable(retry, error):
@@ -261,7 +266,8 @@ class CheckpointResumes(LedgerChecker):
                 self._overridden.add(command.task)
         for event in entry.tasks:
             self._on_event(event)
-        starts, self._unconfirmed = [*self._unconfirmed, *self.unread(self.world.started_attempts)], []
+        starts = [*self._unconfirmed, *self.unread(self.world.started_attempts)]
+        self._unconfirmed = []
         for start in starts:
             self._check_start(start)
 
@@ -313,7 +319,8 @@ class FailureHandledOnce(LedgerChecker):
     _failing: set[TaskId] = set()
 
     def on_task_event(self, _entry: LedgerEntry, event: TaskEvent) -> None:
-        task, options = event.task, event.record.options
+        task = event.task
+        options = event.record.options
         if options is None or options.on_failure is None:
             return
         if event.kind == "retried":

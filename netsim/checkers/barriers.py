@@ -44,7 +44,8 @@ class AtomicBarriers(EventChecker):
         arrivals = [each for each in self.record.coordination.arrivals if each.name == event.name and each.party]
         candidates = [arrival for arrival in arrivals if arrival.generation in (0, event.number)]
         left = {arrival.leaves for arrival in candidates if arrival.leaves}
-        parties, needed = {arrival.party for arrival in candidates}, event.present if left else event.parties
+        parties = {arrival.party for arrival in candidates}
+        needed = event.present if left else event.parties
         if parties and len(parties) < needed:
             raise self.bad_entry(
                 f"opens barrier {event.name!r} although only {len(parties)} of {needed} parties have arrived"
@@ -87,7 +88,8 @@ class _VoteModel(Struct):
 
     def outcome(self, cast: dict[str, str]) -> str:
         """Return the outcome that the vote would have if no ballots other than those in `cast` arrived."""
-        proposal, by_weight = self.proposal, self.proposal.rule == "weighted"
+        proposal = self.proposal
+        by_weight = self.proposal.rule == "weighted"
         weights = {voter.name: voter.weight if by_weight else 1 for voter in proposal.voters}
         sums = {choice: sum(weights[name] for name, ballot in cast.items() if ballot == choice) for choice in CHOICES}
         if any(voter.may_veto and cast.get(voter.name) == "no" for voter in proposal.voters):

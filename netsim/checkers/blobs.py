@@ -102,7 +102,8 @@ class BlobsSettle(TaskEventChecker):
         kept = {blob for task, blobs in self._task_blobs.items() if task not in self.record.purged for blob in blobs}
         released = {blob for task in self.record.purged for blob in self._task_blobs.get(task, ())} - kept
         for host in self.world.live():
-            machine, files = host.live_peer.machine, host.blobs.flushed.keys()
+            machine = host.live_peer.machine
+            files = host.blobs.flushed.keys()
             records = machine.blobs.records
             if unregistered := files - records.keys():
                 return f"peer {host.id} still has the file of the unregistered blob {min(unregistered)}"

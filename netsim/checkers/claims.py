@@ -221,7 +221,8 @@ class PriorityOrder(LedgerChecker):
                 self._check_start(entry, event, queue, priority)
 
     def _check_turns(self, event: TaskEvent) -> None:
-        turns, has_slept = self._turns[event.namespace, event.queue, event.record.priority], event.task in self._asleep
+        turns = self._turns[event.namespace, event.queue, event.record.priority]
+        has_slept = event.task in self._asleep
         turns.waiting.discard(event.task)
         if event.kind == "suspended" and event.state is State.SCHEDULED:
             self._asleep.add(event.task)
@@ -377,7 +378,8 @@ class NoStarvation(LedgerChecker):
             if namespace == recipient or not ready or namespace in self._limited:
                 continue
             if namespace not in self._skipped:
-                self._skipped[namespace], self._since[namespace] = 0.0, self.world.now
+                self._skipped[namespace] = 0.0
+                self._since[namespace] = self.world.now
             share = min(1.0, self._weights.get(namespace, 1) / self._weights.get(recipient, 1))
             self._skipped[namespace] = skipped = self._skipped[namespace] + share
             limit = MAX_SKIPPED_GRANTS + SLOTS * sum(map(bool, self._ready.values()))

@@ -61,7 +61,8 @@ class DeadlinesEnforced(LedgerChecker):
                 )
 
     def _on_event(self, entry: LedgerEntry, event: TaskEvent, options: TaskOptions) -> None:
-        task, record = event.task, event.record
+        task = event.task
+        record = event.record
         if event.kind in ("submitted", "retried"):
             if options.at_deadline == "cancel" and record.deadline_ms:
                 self._live.add(task)
@@ -121,7 +122,8 @@ class ExpiryEnforced(LedgerChecker):
                     raise self.violation(f"task {task} is still waiting after log entry {entry.at}, too late")
 
     def _on_event(self, entry: LedgerEntry, event: TaskEvent, now: dict[bool, int]) -> None:
-        task, options = event.task, event.record.options
+        task = event.task
+        options = event.record.options
         if event.kind == "submitted" and options is not None and (options.expires_in_ms or options.expires_at_ms):
             is_relative = bool(options.expires_in_ms)
             due = entry.age + options.expires_in_ms if is_relative else options.expires_at_ms

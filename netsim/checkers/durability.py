@@ -37,8 +37,10 @@ class DurableClaims(MessageChecker):
     trigger = CheckTrigger.STEP
 
     def step(self, host: SimHost) -> None:
-        raft, disk = host.live_peer.raft, self.logs[host.id]
-        log, index = raft.log, raft.flushed_index
+        raft = host.live_peer.raft
+        disk = self.logs[host.id]
+        log = raft.log
+        index = raft.flushed_index
         if not (log.has(index) and disk.holds(index, log.term_at(index))):
             raise self.violation(f"peer {host.id} counts log entry {index} as flushed, but its disk lacks it")
         term, vote = disk.vote
@@ -57,7 +59,8 @@ class DurableClaims(MessageChecker):
             self._check_vote(raft.me, message.term, target)
 
     def _check_acknowledgement(self, raft: Raft, target: str, term: int, index: int) -> None:
-        disk, leader = self.logs[raft.me], self.world.running(target)
+        disk = self.logs[raft.me]
+        leader = self.world.running(target)
         if disk.vote[0] < term:
             raise self.violation(f"peer {raft.me} acknowledges entries before it has flushed the term {term}")
         log = leader.raft.log if leader is not None and leader.raft.leading and leader.raft.term == term else raft.log
@@ -105,10 +108,12 @@ class EarnedQuorums(MessageChecker):
             raise self.violation(text)
         if not raft.leading:
             return
-        key, voters = (host.id, raft.term), raft.config.voters.keys()
+        key = (host.id, raft.term)
+        voters = raft.config.voters.keys()
         if key not in self._committed and len({host.id, *self._votes.get(key, ())} & voters) <= len(voters) / 2:
             raise self.violation(f"peer {host.id} leads in term {raft.term} without the votes of a majority")
-        before, self._committed[key] = self._committed.get(key, raft.committed), raft.committed
+        before = self._committed.get(key, raft.committed)
+        self._committed[key] = raft.committed
         if raft.committed > before and raft.log.term_at(raft.committed) != raft.term:
             text = f"leader {host.id} commits log entry {raft.committed} of an earlier term by counting its replicas"
             raise self.violation(text)
@@ -138,7 +143,8 @@ class HungDiskNoticed(Checker):
     """The time since which each peer has been a leader that the others could replace."""
 
     def step(self, host: SimHost) -> None:
-        peer, now = host.live_peer, self.world.now
+        peer = host.live_peer
+        now = self.world.now
         timeout_s = peer.raft.settings.election_max_s
         if host.step_delays_s or now - self._stepped_at.get(host.id, 0.0) > timeout_s:
             self._running_since[host.id] = now
@@ -159,7 +165,8 @@ class HungDiskNoticed(Checker):
         return sum(self._is_healthy(follower, leader) for follower in followers) >= majority_of(raft.voters)
 
     def _is_healthy(self, host: SimHost, leader: SimHost) -> bool:
-        links, disk = self.world.network.links, host.disk
+        links = self.world.network.links
+        disk = host.disk
         return (
             host.peer is not None
             and host.peer.raft.leader == leader.id
@@ -191,10 +198,13 @@ class CommitsRemembered(Checker):
             host.disk.wipe_listeners.append(partial(self._stored.__setitem__, host.id, 0))
 
     def step(self, host: SimHost) -> None:
-        peer, now = host.live_peer, self.world.now
+        peer = host.live_peer
+        now = self.world.now
         if not peer.raft.can_send_hello or host.disk.corrupted:
             return
-        commit, stored, seen = peer.raft.commit_index, self._stored.get(host.id, 0), self._seen.get(host.id)
+        commit = peer.raft.commit_index
+        stored = self._stored.get(host.id, 0)
+        seen = self._seen.get(host.id)
         if commit < stored:
             raise self.violation(
                 f"peer {host.id} had committed log entry {stored}, but restarted with commit index {commit}"

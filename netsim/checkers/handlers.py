@@ -178,7 +178,8 @@ class HandlersStopped(Checker):
     trigger = CheckTrigger.STATE_CHANGE
 
     def step(self, host: SimHost) -> None:
-        peer, work = host.peer, host.work
+        peer = host.peer
+        work = host.work
         if peer is None or not isinstance(work, SimWorkers) or not work.running:
             return
         for (task, fence), attempt in work.running.items():
@@ -210,7 +211,8 @@ class NoOverlap(Checker):
                 self._on_task_event(event)
 
     def _on_task_event(self, event: TaskEvent) -> None:
-        task, throttle = event.record, key_of(event.record)
+        task = event.record
+        throttle = key_of(event.record)
         if throttle is not None and task.throttle is not None:
             self._limits[throttle] = max(self._limits.get(throttle, 0), task.throttle.running or 1 << 60)
         if event.kind != "running":
@@ -240,7 +242,8 @@ class HandlersWarned(Checker):
     """
 
     def step(self, host: SimHost) -> None:
-        peer, work = host.peer, host.work
+        peer = host.peer
+        work = host.work
         if peer is None or not isinstance(work, SimWorkers):
             return
         if peer.proctor.trusted(host.clock.monotonic()):

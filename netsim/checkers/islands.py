@@ -95,7 +95,8 @@ class IslandRunsOnce(Checker):
         key = self.record.outbox_keys.get(start.attempt.task)
         if key is None:
             return
-        task, owner = start.attempt.task, self.record.outbox_owners[start.attempt.task]
+        task = start.attempt.task
+        owner = self.record.outbox_owners[start.attempt.task]
         if start.peer != owner:
             if self._is_retry_of_claim(start):
                 return
@@ -135,7 +136,8 @@ class PartitionDetected(Checker):
             )
 
     def _reaches_majority(self, me: str, voters: Collection[str]) -> bool:
-        reachable, links = int(me in voters), self.world.network.links
+        reachable = int(me in voters)
+        links = self.world.network.links
         for other in self.world.live():
             if other.id != me and other.id in voters:
                 reachable += not (links[me, other.id].blocked or links[other.id, me].blocked)

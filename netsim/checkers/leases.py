@@ -45,7 +45,8 @@ class LeasesHonored(Checker):
         self.record.lease_grants.append(LeaseGrant(True, host.id, until, peer.machine.index, peer.raft.term))
 
     def step(self, host: SimHost) -> None:
-        raft, now = host.live_peer.raft, self.world.now
+        raft = host.live_peer.raft
+        now = self.world.now
         if raft.leading:
             index = raft.last_index
             while index >= raft.first_of_term and (index, raft.term) not in self._appended_at:
@@ -89,7 +90,8 @@ class LeasesHonored(Checker):
         return next((end for end in self._ends[key].items() if end[0] > opened), (0, NEVER))
 
     def _check_timers(self, host: SimHost, leader: Peer) -> None:
-        machine, leases = leader.machine, leader.leader.leases
+        machine = leader.machine
+        leases = leader.leader.leases
         timers = {(True, name): left_s for name, left_s in leases.peer_ttls_s().items()}
         timers |= {(False, name): left_s for name, left_s in leases.client_ttls_s().items()}
         sessions = {(True, name) for name in machine.sessions}

@@ -47,7 +47,8 @@ class QuotasEnforced(LedgerChecker):
         quotas = dict(self._quotas)
         for command in entry.commands:
             if isinstance(command, SetNamespace):
-                live, running = command.live or NO_LIMIT, command.running or NO_LIMIT
+                live = command.live or NO_LIMIT
+                running = command.running or NO_LIMIT
                 self._quotas[command.name] = (live, running)
                 before = quotas.get(command.name, (NO_LIMIT, NO_LIMIT))
                 quotas[command.name] = (max(before[0], live), max(before[1], running))
@@ -59,7 +60,8 @@ class QuotasEnforced(LedgerChecker):
         return lineage is not None and self._exempt.setdefault(lineage.parent, event.task) == event.task
 
     def _on_event(self, event: TaskEvent, quota: tuple[int, int] | None) -> None:
-        namespace, workflows = event.namespace, self._workflows[event.namespace]
+        namespace = event.namespace
+        workflows = self._workflows[event.namespace]
         if event.record.runtime is not None and event.record.runtime.has_journal:
             (workflows.discard if event.state in TERMINAL_STATES else workflows.add)(event.task)
         if event.kind == "restarted":  # Its children run on, but no longer belong to it.
@@ -296,7 +298,8 @@ class OfflinePausesEnforced(LedgerChecker):
 
     def step(self, _host: SimHost) -> None:
         for started_at, start in self.unread(self.world.offline_attempts):
-            peer, attempt = self.world.running(start.peer), start.attempt
+            peer = self.world.running(start.peer)
+            attempt = start.attempt
             if peer is None or peer.isolated_s < self.world.now - started_at:
                 continue  # The peer's log may have changed since.
             paused = self._paused_on_disk(start.peer)

@@ -108,7 +108,8 @@ class OneElected(EventChecker):
             raise self.bad_entry(
                 f"grants {primitive} to session {event.lease} with non-increasing fencing token {event.fence}"
             )
-        self._leaders[address], self._fences[address] = event, event.fence
+        self._leaders[address] = event
+        self._fences[address] = event.fence
 
 
 class FencedWrites(Checker):
@@ -143,7 +144,8 @@ class FencedWrites(Checker):
         self.end()
 
     def _check(self, write: FencedWrite) -> None:
-        grant, last = self._grant_numbers.get((write.address, write.request), 0), self._last.get(write.address, 0)
+        grant = self._grant_numbers.get((write.address, write.request), 0)
+        last = self._last.get(write.address, 0)
         resource = f"the resource protected by {write.address[0]} {write.address[2]!r}"
         if write.accepted and grant < last:
             raise self.violation(f"a write with the stale fencing token {write.fence} was accepted by {resource}")

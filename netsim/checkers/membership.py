@@ -37,7 +37,8 @@ class ConfigurationInForce(Checker):
 
     def step(self, host: SimHost) -> None:
         raft = host.live_peer.raft
-        log, config = raft.log, raft.config
+        log = raft.log
+        config = raft.config
         state = (host.boot_id, log.base_index, raft.last_index, log.last_term, config, raft.contacts.committed)
         if self._checked.get(host.id) == state:
             return
@@ -175,7 +176,8 @@ class VotersCaughtUp(Checker):
 
     def step(self, host: SimHost) -> None:
         self._disks.observe(host)
-        now, highest = self.world.now, self.commits.highest
+        now = self.world.now
+        highest = self.commits.highest
         if highest > self._committed[-1][1]:
             self._committed.append((now, highest))
         config = host.live_peer.raft.config
@@ -216,7 +218,8 @@ class RevocationsHold(Checker):
     def step(self, host: SimHost) -> None:
         self._check_intrusions()
         raft = host.live_peer.raft
-        config, known = raft.config, self._committed[raft.bootstrap_id]
+        config = raft.config
+        known = self._committed[raft.bootstrap_id]
         if config.index > raft.commit_index or config.index in known:
             return
         for other in known.values():
@@ -225,7 +228,8 @@ class RevocationsHold(Checker):
 
     def _compare(self, earlier: RaftConfig, later: RaftConfig) -> None:
         removed = {f"peer:{peer}" for peer in earlier.members.keys() - later.members.keys()}
-        before, after = _versions(earlier), _versions(later)
+        before = _versions(earlier)
+        after = _versions(later)
         if missing := (before.keys() | removed) - after.keys():
             raise self.violation(f"the configuration at log index {later.index} does not revoke {min(missing)}")
         if older := [key for key, version in before.items() if after[key] < version]:

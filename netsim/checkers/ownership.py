@@ -46,12 +46,14 @@ class NamespaceOwnership(Checker):
         group = None if local is None else local.groups.get(local.name)
         if group != self._group and (group is None or not group.replaces(self._group)):
             raise self.violation(f"at log index {self._index}, the group {group} has replaced {self._group}")
-        self._group, self._is_replaced = group, local is not None and group not in (None, local.group)
+        self._group = group
+        self._is_replaced = local is not None and group not in (None, local.group)
 
     def _check_owners(self, host: SimHost, peer: Peer) -> None:
         owners = peer.machine.shards.owners
         for namespace in sorted({*owners, *self._epochs}):
-            record, before = owners.get(namespace), self._epochs.get(namespace, 0)
+            record = owners.get(namespace)
+            before = self._epochs.get(namespace, 0)
             where = f"at log index {self._index}, namespace {namespace!r}"
             if record is None or record.epoch < before:
                 raise self.violation(f"{where} has gone back from epoch {before} to the record {record}")

@@ -118,7 +118,8 @@ class RolloutsEnforced(LedgerChecker):
                 self._ready_at.pop(event.task, None)
 
     def _track_outdated_versions(self, entry: LedgerEntry) -> None:
-        outdated, current = set[str](), set[str]()
+        outdated = set[str]()
+        current = set[str]()
         for peer, _ in self._open:
             (outdated if peer in self.world.conditions.outdated else current).update(self._advertised.get(peer, ()))
         self._outdated_until.update(dict.fromkeys(outdated - current, entry.at))

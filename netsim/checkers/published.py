@@ -29,7 +29,8 @@ class PublishedInOrder(Checker):
     """The values and versions of each workflow. They are judged at the end, after the checkers for their causes."""
 
     def step(self, host: SimHost) -> None:
-        peer, log = host.live_peer, self.world.workflows
+        peer = host.live_peer
+        log = self.world.workflows
         if peer.machine.index > self._applied:
             self._applied = peer.machine.index
             for task in filter(None, map(peer.machine.tasks.get, log.journals)):
@@ -40,7 +41,8 @@ class PublishedInOrder(Checker):
 
     def _check_reply(self, host: SimHost, task_id: TaskId, key: str) -> None:
         """Read a reply and then the published values, as the caller of the update could at this moment."""
-        task, update = host.live_peer.find(task_id), find_update(host.live_peer.replica, task_id, key)
+        task = host.live_peer.find(task_id)
+        update = find_update(host.live_peer.replica, task_id, key)
         if task is None or update is None or update.state != "replied":
             return
         index = int(msgspec.json.decode(update.result, type=str).rpartition("/")[2])
@@ -49,7 +51,8 @@ class PublishedInOrder(Checker):
             raise self.violation(f"workflow {task.id} replied in action {index}, but had only published {served}")
 
     def _observe(self, task: Task) -> None:
-        seen, current = self._seen.setdefault(task.id, [{}]), read_published(task)
+        seen = self._seen.setdefault(task.id, [{}])
+        current = read_published(task)
         if current != seen[-1]:
             seen.append(current)
 

@@ -29,7 +29,8 @@ class FlushedMajority(Checker):
     """The membership configuration of each peer at its previous check."""
 
     def step(self, host: SimHost) -> None:
-        index, config = self.progress.current.commit, host.live_peer.raft.config
+        index = self.progress.current.commit
+        config = host.live_peer.raft.config
         before = self._configs.get(host.id, config)
         self._configs[host.id] = config
         if index <= self._highest:
@@ -75,7 +76,8 @@ class LeaderCompleteness(Checker):
         if current.role != "leader" or (current.term, host.id) in self._checked:
             return
         self._checked.add((current.term, host.id))
-        log, last_index = self.logs[host.id], host.live_peer.raft.last_index
+        log = self.logs[host.id]
+        last_index = host.live_peer.raft.last_index
         for index, committed in self.commits.committed.items():
             if committed.in_term <= current.term and not (index <= last_index and log.holds(index, committed.term)):
                 raise self.violation(
@@ -99,7 +101,8 @@ class LogMatching(Checker):
             log.listeners.append(self._on_append)
 
     def _on_append(self, log: DurableLog, index: int, term: int, command: bytes) -> None:
-        fingerprint, before = hash(command), log.term_at(index - 1)
+        fingerprint = hash(command)
+        before = log.term_at(index - 1)
         first = self._seen.get((index, term))
         if first is None or first[1] is None:
             self._seen[index, term] = (fingerprint, before, log.host.id)

@@ -150,7 +150,8 @@ class LeadershipConfirmed(MessageChecker):
         self._requests.setdefault(request, (next(self._order), self.commits.highest))
 
     def _check_answer(self, raft: Raft, request: tuple[str | int, ...], index: int, kind: str) -> None:
-        (sent, committed), voters = self._requests[request], raft.config.voters
+        (sent, committed) = self._requests[request]
+        voters = raft.config.voters
         answer = f"peer {raft.me} answers a {kind} from {request[0]}"
         if index < committed:
             raise self.violation(f"{answer} with index {index}, but log entry {committed} was already committed")

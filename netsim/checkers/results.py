@@ -44,7 +44,8 @@ class OneResult(TaskEventChecker):
             self._running.pop(event.task, None)
 
     def _check_end(self, event: TaskEvent) -> None:
-        task, record = event.task, event.record
+        task = event.task
+        record = event.record
         before = self._ended.get(task)
         if before is not None:
             raise self.bad_entry(f"ends task {task} as {event.state}, but it had already ended as {before.state}")
@@ -236,7 +237,8 @@ class LineageRecorded(LedgerChecker):
         self._staged_by.update((task.id, parent) for op in ops if isinstance(op, StageTasks) for task in op.tasks)
 
     def _check_new(self, task: Task) -> None:
-        lineage, expected = task.lineage, self._staged_by.get(task.id)
+        lineage = task.lineage
+        expected = self._staged_by.get(task.id)
         if task.id in self._staged_by and (lineage is None or expected not in (None, lineage.parent)):
             raise self.violation(f"task {task.id} was staged by {expected or 'a task'}, but records {lineage}")
         if lineage is not None and lineage.parent in self._lineages:

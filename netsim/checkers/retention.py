@@ -54,7 +54,8 @@ class RetentionBounded(Checker):
     def end(self) -> None:
         for host in self.world.live():
             machine = host.live_peer.machine
-            limit, floor = machine.limits.history_bytes, machine.history_floor()
+            limit = machine.limits.history_bytes
+            floor = machine.history_floor()
             served = filter(floor.retains, host.history.latest_rows())
             rows = [row for row in served if not row.is_failure and row.end_seq <= machine.end_seq]
             size = sum([len(row.args) + len(row.result or b"") for row in rows])
@@ -156,7 +157,8 @@ class RetentionKept(LedgerChecker):
             self._search(host.live_peer)
 
     def _search(self, peer: Peer) -> None:
-        machine, missing = peer.machine, dict[ShareId, list[TaskId]]()
+        machine = peer.machine
+        missing = dict[ShareId, list[TaskId]]()
         if not peer.replica.history_complete or peer.status().quarantined:
             return
         age = peer.replica.cluster_time.age()
@@ -186,7 +188,8 @@ class RetentionKept(LedgerChecker):
             )
 
     def _check_loss(self, peer: Peer, share: ShareId, tasks: list[TaskId]) -> None:
-        (is_failure, namespace), limits = share, peer.machine.limits
+        (is_failure, namespace) = share
+        limits = peer.machine.limits
         kind = "failures" if is_failure else "finished tasks"
         loss = f"peer {peer.id} has lost {len(tasks)} {kind} of namespace {namespace}, including {tasks[0]}"
         report = peer.machine.history_shares.get(share)
@@ -263,19 +266,22 @@ class ErasureCompletes(Checker):
         peer = host.live_peer
         if peer.machine.erased_disks.get(host.id) != peer.raft.disk_id:
             return
-        index, oldest = peer.machine.erasure_index, peer.raft.log.wal.segments[0]
+        index = peer.machine.erasure_index
+        oldest = peer.raft.log.wal.segments[0]
         for task in peer.machine.stopping:
             if (purge := self.record.purged.get(task)) is not None and purge.entry < index:
                 raise self.violation(f"peer {host.id} has reported an erasure before the purged task {task} stopped")
         for name in host.disk.names():
-            segment, snapshot = segment_number(name), snapshot_index(name)
+            segment = segment_number(name)
+            snapshot = snapshot_index(name)
             is_old_segment = segment is not None and oldest.last_index < index
             if is_old_segment or (snapshot is not None and snapshot < index):
                 raise self.violation(f"peer {host.id} still has {name} after the erasure of log entry {index}")
 
     def outstanding(self) -> str:
         for host in self.world.live():
-            machine, members = host.live_peer.machine, host.live_peer.raft.config.members
+            machine = host.live_peer.machine
+            members = host.live_peer.raft.config.members
             if machine.erasure_index and host.id in members and host.id not in machine.erased_disks:
                 return f"peer {host.id} has not reported the erasure of log entry {machine.erasure_index}"
         return ""

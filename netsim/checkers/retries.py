@@ -116,7 +116,8 @@ class RetriesRepeatNothing(LedgerChecker):
         self._check_undone(runs)
 
     def _list_runs(self) -> dict[str, list[_Run]]:
-        log, runs = self.world.workflows, defaultdict[str, list[_Run]](list)
+        log = self.world.workflows
+        runs = defaultdict[str, list[_Run]](list)
         for step in log.steps:
             if step.attempt is not None and (execution := step.attempt.execution) is not None:
                 runs[step.label].append(_Run(self._claimed_at[step.attempt.attempt.fence], step.call, execution))
@@ -148,7 +149,8 @@ class RetriesRepeatNothing(LedgerChecker):
         replaced: defaultdict[tuple[Started | None, int], list[str]] = defaultdict(list)
         for label, found in runs.items():
             for old, new in pairwise(found) if not label.startswith((UNDO_STEP, REPORT_STEP)) else ():
-                before, after = old.execution.first, new.execution.first
+                before = old.execution.first
+                after = new.execution.first
                 if old.call == new.call or old.call not in self._effective or before.started != after.started:
                     continue
                 labels = replaced[before.started, before.rewinds]

@@ -61,7 +61,8 @@ class OccurrenceOnce(LedgerChecker):
     def read(self, entry: LedgerEntry) -> None:
         for schedule in self._schedules.values():
             if schedule.generation < entry.set_back_at and not schedule.paused:
-                schedule.generation, schedule.next_ms = entry.set_back_at, 0
+                schedule.generation = entry.set_back_at
+                schedule.next_ms = 0
         changed = {_name_of(command) for command in entry.commands if isinstance(command, SetSchedule | DeleteSchedule)}
         created = {event.task: event for event in entry.tasks if _occurrence_of(event)}
         for event in created.values():
@@ -94,7 +95,8 @@ class OccurrenceOnce(LedgerChecker):
             self._on_delete(entry, name, schedule)
         elif isinstance(command, PauseSchedule):
             if not schedule.paused:
-                schedule.paused, schedule.generation = True, entry.at
+                schedule.paused = True
+                schedule.generation = entry.at
         elif isinstance(command, ResumeSchedule):
             if schedule.paused and command.generation == schedule.generation:
                 schedule.paused, schedule.generation, schedule.next_ms = False, entry.at, _first_ms(entry, command)
@@ -107,7 +109,8 @@ class OccurrenceOnce(LedgerChecker):
             return
         if schedule.spec.rule != command.spec.rule or not schedule.next_ms:
             schedule.next_ms = _first_ms(entry, command)
-        schedule.spec, schedule.generation = command.spec, entry.at
+        schedule.spec = command.spec
+        schedule.generation = entry.at
 
     def _fire(self, entry: LedgerEntry, name: str, fire: FireSchedule, schedule: ScheduleModel) -> None:
         """Apply a `FireSchedule` command to the expected schedule state, unless the state machine would reject it."""
@@ -301,7 +304,8 @@ class DeclaredSchedules(LedgerChecker):
             if problem and (problem := self._find_problem(event)):
                 raise self.bad_entry(f"creates task {event.task}, but {problem}")
         for event in runs:
-            model, options = self._model_of(event), event.record.options
+            model = self._model_of(event)
+            options = event.record.options
             assert model is not None
             assert options is not None
             if options.occurrence_ms:
@@ -322,7 +326,8 @@ class DeclaredSchedules(LedgerChecker):
             elif isinstance(command, PauseSchedule | ResumeSchedule):
                 changed = True
                 if (model := self._models.get(_name_of(command))) is not None:
-                    model.paused, model.next_ms = isinstance(command, PauseSchedule) and bool(model.declared), 0
+                    model.paused = isinstance(command, PauseSchedule) and bool(model.declared)
+                    model.next_ms = 0
             elif isinstance(command, SetSchedule):
                 name = _name_of(command)
                 if name in self._models and not self._models[name].declared:
@@ -341,7 +346,8 @@ class DeclaredSchedules(LedgerChecker):
         return model if model is not None and model.is_checked else None
 
     def _find_problem(self, event: TaskEvent) -> str:
-        model, options = self._model_of(event), event.record.options
+        model = self._model_of(event)
+        options = event.record.options
         if model is None or options is None:
             return ""
         if event.record.args not in model.allowed:

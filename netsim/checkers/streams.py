@@ -181,7 +181,8 @@ class WaitersWoken(Checker):
 
     def _register_waiters(self, host: SimHost, waits: dict[TaskId, int]) -> None:
         """Register a completion callback on this peer for each task in `_sampled` that the peer now knows about."""
-        current, registered = self.progress.current, self._registered[host.id]
+        current = self.progress.current
+        registered = self._registered[host.id]
         while registered < len(self._sampled) and self._sampled[registered][0] <= current.applied:
             task = self._sampled[registered][1]
             registered += 1

@@ -48,7 +48,8 @@ class TaskDurability(Checker):
             self._check_peer(host.peer)
 
     def _read_responses(self, *, is_final: bool = False) -> None:
-        acknowledged, self._unconfirmed = self._unconfirmed, []
+        acknowledged = self._unconfirmed
+        self._unconfirmed = []
         for request in self.unread(self.record.responses):
             if request.do == "submit" and isinstance(request.outcome, Done):
                 acknowledged += [(TaskId(task), request.index, request) for task in request.outcome.value]
@@ -124,7 +125,8 @@ class NoDuplicates(TaskEventChecker):
 
     def end(self) -> None:
         for request in self.unread(self.record.responses):
-            key, outcome = request.key, request.outcome
+            key = request.key
+            outcome = request.outcome
             if request.do == "submit" and isinstance(outcome, Done) and key not in self.record.purged_keys:
                 first = self._returned.setdefault(key, outcome.value[0])
                 if first != outcome.value[0]:
@@ -193,7 +195,8 @@ class DebounceEnforced(LedgerChecker):
     """The log index and the arguments of the first attempt of each debounced task."""
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        task, options = event.task, event.record.options or TaskOptions()
+        task = event.task
+        options = event.record.options or TaskOptions()
         if not options.debounce_ms:
             return
         if event.kind in ("submitted", "debounced"):

@@ -61,7 +61,8 @@ class ClusterTimeFollows(Checker):
     """The simulation time, the cluster's age and its Unix time when all peers first knew them."""
 
     def step(self, host: SimHost) -> None:
-        peer, world = host.live_peer, self.world
+        peer = host.live_peer
+        world = self.world
         time = peer.replica.cluster_time
         if not (peer.raft.leading and time.is_measured and peer.machine.term == peer.raft.term):
             return
@@ -89,6 +90,7 @@ class ClusterTimeFollows(Checker):
             scheduling_ms = host.live_peer.scheduling_ms()
             if (ahead_ms := scheduling_ms - max(clocks_ms)) > TOLERANCE_MS:
                 raise self.violation(f"the scheduling time is {ahead_ms} ms ahead of the corrected clocks")
-            behind_ms, healed_ms = min(clocks_ms) - scheduling_ms, (world.now - world.healed_at) * 1000
+            behind_ms = min(clocks_ms) - scheduling_ms
+            healed_ms = (world.now - world.healed_at) * 1000
             if behind_ms > TOLERANCE_MS and healed_ms > ELECTIONS_MS + jump_wait_ms(behind_ms):
                 raise self.violation(f"the scheduling time is {behind_ms} ms behind the corrected clocks")

@@ -41,7 +41,8 @@ class _RunChecker(TaskEventChecker):
 
     def _list_readers(self) -> tuple[defaultdict[tuple[str, int], set[Reader]], set[TaskId]]:
         """Return who has read each value of each unique key, and the runs that may not have recorded a read."""
-        log, runs = self.world.workflows, self._list_runs()
+        log = self.world.workflows
+        runs = self._list_runs()
         readers: defaultdict[tuple[str, int], set[Reader]] = defaultdict(set)
         for execution in log.executions:
             for index, value in execution.served.items() if execution.task in runs else ():
@@ -67,8 +68,10 @@ class KeysRemembered(Checker):
 
 class StartSignalsDelivered(_RunChecker):
     def end(self) -> None:
-        runs, (readers, forced) = self._list_runs(), self._list_readers()
-        unread, latest = Counter[str](), dict[str, tuple[int, int]]()
+        runs = self._list_runs()
+        (readers, forced) = self._list_readers()
+        unread = Counter[str]()
+        latest = dict[str, tuple[int, int]]()
         handling = self._list_handling()
         for key, value in sorted(self.record.start_signals) if runs else ():
             certain = sorted(reader for reader in readers[key, value] if reader[0] not in forced or reader in handling)

@@ -78,7 +78,8 @@ class ReplaysAgree(Checker):
         for execution in sorted(self.world.workflows.executions, key=lambda execution: -len(execution.seen)):
             if execution.is_changed:
                 continue
-            task, seen = execution.task, execution.seen
+            task = execution.task
+            seen = execution.seen
             retries = sum(isinstance(event, Retried) for event in execution.first.journal)
             other = longest.setdefault((execution.first.started, retries), seen)
             if other[: len(seen)] != seen:
@@ -95,7 +96,8 @@ class SignalsDeliveredOnce(Checker):
         most: defaultdict[TaskId, int] = defaultdict(int)
         read_by_fence: dict[int, int] = {}
         for execution in self.world.workflows.executions:
-            task, before = execution.task, execution.script.signals_read
+            task = execution.task
+            before = execution.script.signals_read
             read_by_fence[max(execution.fences)] = count = before + len(execution.signals)
             most[task] = max(most[task], count)
             if execution.signals != list(range(before + 1, count + 1)):
@@ -138,7 +140,8 @@ class DivergenceHeld(Checker):
     def end(self) -> None:
         log = self.world.workflows
         for observed in [execution.first for execution in log.executions if execution.is_changed]:
-            outcome, steps = observed.outcome, [step.label for step in log.steps if step.attempt is observed]
+            outcome = observed.outcome
+            steps = [step.label for step in log.steps if step.attempt is observed]
             is_held = isinstance(outcome, Suspend) and outcome.hold == "diverged"
             if steps or observed.writes or not (is_held or _was_interrupted(observed)):
                 raise self.violation(
@@ -192,7 +195,8 @@ class CacheIsCurrent(TaskEventChecker):
                 fence = self._previous[fence]
         replayed = {execution.first for execution in log.executions}
         for fence, observed in log.attempts.items():
-            resumed, task = observed.attempt.resumed_fence, observed.attempt.task
+            resumed = observed.attempt.resumed_fence
+            task = observed.attempt.task
             is_cached = isinstance(observed.outcome, Suspend) and observed.outcome.is_cached
             if is_cached and not resumed and observed not in replayed:
                 raise self.violation(f"attempt {fence} of workflow {task} had to replay, but continued a function")
@@ -203,7 +207,8 @@ class CacheIsCurrent(TaskEventChecker):
                 )
 
     def _check_continuation(self, execution: ObservedExecution, fence: int) -> None:
-        previous, attempts = self._previous[fence], self.world.workflows.attempts
+        previous = self._previous[fence]
+        attempts = self.world.workflows.attempts
         if not self._has_cached(previous) or attempts[previous].process != execution.first.process:
             raise self.violation(
                 f"attempt {fence} of workflow {execution.task} continued the function of attempt "
@@ -246,10 +251,12 @@ class ScriptsFollowed(TaskEventChecker):
             self._ended.append(event.record)
 
     def end(self) -> None:
-        log, injected = self.world.workflows, self.world.injected
+        log = self.world.workflows
+        injected = self.world.injected
         has_steady_clocks = not (injected["clock_jump"] or injected["clock_jump_all"])
         for execution in log.executions:
-            task, script = execution.task, execution.script
+            task = execution.task
+            script = execution.script
             if script.restarts != execution.first.restarts:
                 raise self.violation(f"workflow {task} ran {script} after {execution.first.restarts} restarts")
             # Both the duration and the clock are rounded to milliseconds.
@@ -327,7 +334,8 @@ class WorkflowsTakeTurns(LedgerChecker):
             self._check_start(task.id)
 
     def _check_start(self, task: TaskId) -> None:
-        key, position = self._keys[task], self._queued.pop(task)
+        key = self._keys[task]
+        position = self._queued.pop(task)
         for other, other_key in self._occupants.items():
             if other_key == key:
                 raise self.bad_entry(f"starts workflow {task}, although {other} still occupies its throttle")
@@ -352,9 +360,11 @@ class WorkflowsContinue(Checker):
     trigger = CheckTrigger.EVENTS
 
     def step(self, host: SimHost) -> None:
-        machine, log = host.live_peer.machine, self.world.workflows
+        machine = host.live_peer.machine
+        log = self.world.workflows
         for task in filter(None, map(machine.tasks.get, log.journals)):
-            record, observed = machine.workflows.get(task.id), log.attempts.get(task.fence)
+            record = machine.workflows.get(task.id)
+            observed = log.attempts.get(task.fence)
             if record is None or record.waiting_for is None or task.state not in (State.BLOCKED, State.SCHEDULED):
                 continue
             outcome = None if observed is None else observed.outcome

@@ -145,7 +145,8 @@ class _Minimizer:
             self._trim_suffix()
 
     def build(self, *, is_minimal: bool) -> Counterexample:
-        model, operations = self._model, tuple(self.operations)
+        model = self._model
+        operations = tuple(self.operations)
         from_any_state = self.start != model.initial
         try:
             stuck_at = self._search(operations).stuck_at

@@ -147,14 +147,19 @@ def search(  # noqa: C901, PLR0912, PLR0915
     step = model.step
     any_state = model.wildcard_state
 
-    state, placed, deadline, deepest = start, 0, 0, 0
+    state = start
+    placed = 0
+    deadline = 0
+    deepest = 0
     operation, new = -1, start  # Nothing is placed yet.
     result: ModelState = start
-    call_list, candidate = CHANGES, after[heads[CHANGES]]
+    call_list = CHANGES
+    candidate = after[heads[CHANGES]]
     granted = budget.grant()
     while True:
         # Compute the configuration after `operation`.
-        now, next_deadline = placed, deadline
+        now = placed
+        next_deadline = deadline
         if operation >= 0:
             now |= bits[operation]
         observed: list[int] = []
@@ -182,11 +187,14 @@ def search(  # noqa: C901, PLR0912, PLR0915
                 after[before[node]] = after[node]
                 before[after[node]] = before[node]
             stack.append(_BacktrackFrame(operation, call_list, state, placed, deadline, observed))
-            state, placed, deadline = new, now, next_deadline
+            state = new
+            placed = now
+            deadline = next_deadline
             deepest = max(deepest, deadline)
             if deadline == last:
                 return SearchResult([n for row in stack for n in (row.operation, *row.observed) if n >= 0], None)
-            call_list, candidate = CHANGES, after[heads[CHANGES]]
+            call_list = CHANGES
+            candidate = after[heads[CHANGES]]
         else:
             candidate = after[operation]
 
@@ -215,7 +223,8 @@ def search(  # noqa: C901, PLR0912, PLR0915
                     return SearchResult(None, due[deepest])
                 candidate = after[operation]
                 continue
-            operation, new = candidate, result
+            operation = candidate
+            new = result
             break
 
 
@@ -223,14 +232,17 @@ def _build_linked_lists(
     operations: Sequence[HistoryOperation], model: SequentialModel, heads: tuple[int, int, int]
 ) -> tuple[list[int], list[int]]:
     """Build the search's three circular linked lists of candidate operations, and return their pointer arrays."""
-    after, before = [0] * (len(operations) + 3), [0] * (len(operations) + 3)
+    after = [0] * (len(operations) + 3)
+    before = [0] * (len(operations) + 3)
     tails = list(heads)
     for n, operation in enumerate(operations):
         call_list = OBSERVATIONS if model.is_read_only(operation) else OPEN if operation.is_open else CHANGES
-        after[tails[call_list]], before[n] = n, tails[call_list]
+        after[tails[call_list]] = n
+        before[n] = tails[call_list]
         tails[call_list] = n
     for head, tail in zip(heads, tails, strict=True):
-        after[tail], before[head] = head, tail
+        after[tail] = head
+        before[head] = tail
     return after, before
 
 

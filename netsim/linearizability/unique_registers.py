@@ -91,7 +91,8 @@ def _span(groups: Iterable[Sequence[HistoryOperation | None]]) -> _Span | None:
     all those values. The values dictate the order of these operations. Returns None if that order contradicts real
     time.
     """
-    first_return, last_call = NEVER, BEFORE_ALL
+    first_return = NEVER
+    last_call = BEFORE_ALL
     for group in groups:
         calls_before = last_call
         for operation in group:

@@ -154,13 +154,15 @@ def replays_agree(evidence: Evidence) -> Findings:
 
 def signals_are_delivered_once(evidence: Evidence) -> Findings:
     """Check that a workflow reads its signals once and in order, and reports the other ones as unread."""
-    views, keys = _views_of_workflows(evidence), defaultdict[tuple[str, bool], set[str]](set)
+    views = _views_of_workflows(evidence)
+    keys = defaultdict[tuple[str, bool], set[str]](set)
     for request in evidence.requests:
         if request.action == SIGNAL and request.outcome != REFUSED:
             keys[request.task, request.outcome == DONE].add(request.key)
     for task in _ended_workflows(evidence):
         read = [outcome for outcome in views.get(task.id, [()])[-1] if outcome.startswith(SIGNAL)]
-        unread, acknowledged = task.workflow.unread_signals if task.workflow else 0, keys[task.id, True]
+        unread = task.workflow.unread_signals if task.workflow else 0
+        acknowledged = keys[task.id, True]
         is_valid = read == [f"{SIGNAL} {number + 1}" for number in range(len(read))]
         is_valid &= len(acknowledged) <= len(read) + unread <= len(acknowledged | keys[task.id, False])
         yield None if is_valid else f"workflow {task.id} read {read} of {sorted(acknowledged)}, with {unread} unread"

@@ -89,7 +89,8 @@ def find_peer_pid(data: Path) -> int:
 @contextlib.contextmanager
 def frozen(pid: int, for_s: float) -> Iterator[None]:
     """Keep a process stopped with SIGSTOP. A watchdog process resumes it if this program dies."""
-    command, null = [sys.executable, "-c", _THAW, str(pid), str(for_s + THAW_GRACE_S)], subprocess.DEVNULL
+    command = [sys.executable, "-c", _THAW, str(pid), str(for_s + THAW_GRACE_S)]
+    null = subprocess.DEVNULL
     # The watchdog has its own session, because it must survive signals to this process group.
     with subprocess.Popen(command, stdin=null, stdout=null, stderr=null, start_new_session=True) as watchdog:
         try:
@@ -134,7 +135,8 @@ async def drill(
     """
     async with http:
         await _verify_cluster(http, cluster)
-        harness, local = LiveHarness(http, write, f"drill-{time.time_ns():x}-", NAMESPACE), {}
+        harness = LiveHarness(http, write, f"drill-{time.time_ns():x}-", NAMESPACE)
+        local = {}
         for peer, directory in data.items():
             try:
                 find_peer_pid(directory)

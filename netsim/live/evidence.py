@@ -157,7 +157,8 @@ def history_events(evidence: Evidence) -> list[HistoryEvent]:
     for request in evidence.requests:
         if request.action == SIGNAL:
             continue
-        action, kind = CANCEL if request.action == REQUEST_CANCEL else request.action, _KINDS[request.outcome]
+        action = CANCEL if request.action == REQUEST_CANCEL else request.action
+        kind = _KINDS[request.outcome]
         if request.action == GET and request.status == 404:
             kind = "ok"
         elif request.action == REQUEST_CANCEL and request.outcome == DONE:

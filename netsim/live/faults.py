@@ -51,8 +51,10 @@ class LiveFaultInjector:
     """Injects faults into the Raft group that `harness` observes, and restarts peers that exit unexpectedly."""
 
     def __init__(self, cluster: ManagedCluster, harness: LiveHarness) -> None:
-        self._cluster, self._processes = cluster, cluster.processes
-        self._harness, self._peers = harness, harness.http.peers
+        self._cluster = cluster
+        self._processes = cluster.processes
+        self._harness = harness
+        self._peers = harness.http.peers
         self._down: set[str] = set()
         """Peers that are expected to be down."""
 
@@ -105,7 +107,8 @@ class LiveFaultInjector:
         required = self._peers if fault.do in FAMILIES["disk"] else ()
         if unready := await self._harness.wait_until_ready(required, READY_TIMEOUT_S, self._cluster.has_exited):
             raise FaultSkipped(f"it requires a healthy cluster, but these peers are not ready: {', '.join(unready)}")
-        on, to = self._resolve(fault.on, fault.to), self._resolve(fault.to, fault.on)
+        on = self._resolve(fault.on, fault.to)
+        to = self._resolve(fault.to, fault.on)
         with self._harness.fault(fault, on, to):
             match fault.do:
                 case "kill" | "wipe":

@@ -200,7 +200,8 @@ class LiveHarness:
         if response.status != 200:
             return None
         sample = msgspec.convert({**response.body, "peer": peer, "at": self.now()}, StatusSample)
-        before, self._latest[peer] = self._latest.get(peer), sample
+        before = self._latest.get(peer)
+        self._latest[peer] = sample
         if before is None or (before.role, before.term) != (sample.role, sample.term):
             self.record("role", peer, role=sample.role, term=sample.term)
         if len(self.samples) < MAX_SAMPLES:
@@ -263,7 +264,8 @@ class LiveHarness:
 
 async def fetch_items(http: PeerHttpClient, peer: str, path: str, name: str) -> list[Any]:
     """Return the field `name` of all pages of a listing. `path` has a query. May raise `EvidenceUnavailableError`."""
-    items, cursor = [], ""
+    items = []
+    cursor = ""
     while True:
         response = await http.request(peer, "GET", path + cursor, timeout_s=REQUEST_TIMEOUT_S)
         if response.status != 200:

@@ -83,7 +83,8 @@ def _generate(rng: random.Random, kind: str, peers: Sequence[str], at: float) ->
         case "one_way":
             on, to = rng.choice([(on, to), (to, on)])
         case "partial":
-            on, to = shuffled[:1], shuffled[1:2]
+            on = shuffled[:1]
+            to = shuffled[1:2]
         case "slow_link":
             amount = round(rng.uniform(0.02, 0.4), 3)
         case "bandwidth_limit":

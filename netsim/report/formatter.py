@@ -185,7 +185,8 @@ SHORT_ID_LENGTH = 8
 
 def describe_fault(fields: TraceFields) -> str:
     """Describe a fault, such as "a partitioned from b, c"."""
-    kind, amount = str(fields.get("do", "?")), fields.get("amount")
+    kind = str(fields.get("do", "?"))
+    amount = fields.get("amount")
     template = FAULT_TEXT.get(kind, kind.replace("_", " ") + " of {on}")
     if kind == "slow_link" and not fields.get("to"):
         template = "latency among {on} increases"

@@ -69,8 +69,10 @@ def render_page(title: str, events: Sequence[TraceEvent], facts: dict[str, str],
 def build_chart(events: Sequence[TraceEvent]) -> dict[str, Any]:
     """Return the data that `page.js` draws."""
     seconds = max((event.at for event in events), default=0.0)
-    peers, formatter = sorted({event.peer for event in events} - {""}), EventFormatter(events)
-    tasks, requests = list(_tasks(events, seconds, formatter)), list(_requests(events, seconds, formatter))
+    peers = sorted({event.peer for event in events} - {""})
+    formatter = EventFormatter(events)
+    tasks = list(_tasks(events, seconds, formatter))
+    requests = list(_requests(events, seconds, formatter))
     messages = [_message(event) for event in events if event.kind == "message"]
     listed = [event for event in events if event.kind not in UNLISTED_EVENTS]
     # The chart opens without the idle end of the run.
@@ -97,7 +99,8 @@ def _states(peer: str, events: Sequence[TraceEvent], seconds: float, formatter: 
     """Return the periods in which a peer was leader, candidate, down or frozen."""
     spans = [ChartSpan(peer, "down", 0.0, seconds, f"{peer} is down")]
     for event in (event for event in events if event.peer == peer):
-        kind, term = STATE_AFTER.get(event.kind, ""), int(event.fields.get("term", 0))
+        kind = STATE_AFTER.get(event.kind, "")
+        term = int(event.fields.get("term", 0))
         if event.kind == "role" and spans[-1].kind not in ("down", "frozen"):
             kind = str(event.fields["role"])
         if kind and not kind == spans[-1].kind == "down":
@@ -128,7 +131,8 @@ def _tasks(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatt
             span.until, span.kind, span.title = event.at, str(event.fields["how"]), formatter.describe(event)
         elif event.kind in CRASH_EVENTS:
             for span in [running.pop(lost) for lost in list(running) if lost[0] == event.peer]:
-                span.until, span.kind = event.at, "killed"
+                span.until = event.at
+                span.kind = "killed"
                 span.title += "; the attempt was lost with its peer"
 
 

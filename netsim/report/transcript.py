@@ -43,7 +43,8 @@ def format_transcript(events: Sequence[TraceEvent]) -> str:
 
 
 def _lines(events: Sequence[TraceEvent]) -> Iterator[_Line]:
-    formatter, previous_kind = EventFormatter(events), ""
+    formatter = EventFormatter(events)
+    previous_kind = ""
     for event in events:
         # A `killed_at` line already describes the kill that follows it.
         if _is_major(event) and not (previous_kind == "killed_at" and event.kind in ("kill", "power")):
@@ -90,7 +91,8 @@ def _list_requests(events: Sequence[TraceEvent], formatter: EventFormatter) -> I
     for position, event in enumerate(events):
         if event.kind != "invoke":
             continue
-        request, end = formatter.describe(event), responses.get(event.fields.get("n"))
+        request = formatter.describe(event)
+        end = responses.get(event.fields.get("n"))
         if end is None:
             yield event.at, f"{request} → no response"
         elif any(map(_is_major, events[position + 1 : end])):

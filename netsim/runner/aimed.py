@@ -92,12 +92,16 @@ TOPOLOGIES: Weighted[tuple[int, int]] = ((18, (3, 0)), (1, (2, 0)), (2, (4, 1)),
 def add_aimed_episodes(scenario: Scenario, profile: Profile, rng: SeededEntropy) -> Scenario:
     """Complete an empty scenario of a profile with `Conditions.raft_only`."""
     peers, spares = rng.weighted_choice(TOPOLOGIES)
-    delay_s, flush_s = (0.0005, log_uniform(rng, 0.001, 0.05)), (0.001, log_uniform(rng, 0.002, 0.15))
+    delay_s = (0.0005, log_uniform(rng, 0.001, 0.05))
+    flush_s = (0.001, log_uniform(rng, 0.002, 0.15))
     conditions = replace(scenario.conditions, peers=peers, spares=spares, delay_s=delay_s, flush_s=flush_s)
-    ids, end = peer_names(peers), profile.seconds - TAIL_S
-    mix, gap_s = choose_subset(rng, OPERATIONS), 1.0 / rng.between(*profile.rate)
+    ids = peer_names(peers)
+    end = profile.seconds - TAIL_S
+    mix = choose_subset(rng, OPERATIONS)
+    gap_s = 1.0 / rng.between(*profile.rate)
     operations = tuple(_operation(rng, at, rng.weighted_choice(mix), ids) for at in rng.arrivals(START_S, end, gap_s))
-    moments, disruptions = choose_subset(rng, MOMENTS), choose_subset(rng, DISRUPTIONS)
+    moments = choose_subset(rng, MOMENTS)
+    disruptions = choose_subset(rng, DISRUPTIONS)
     change = draft(rng.weighted_choice(CHANGES), "one")
     faults: list[Fault] = []
     for at in rng.arrivals(START_S, end, rng.between(*profile.fault_interval_s)):
@@ -116,7 +120,8 @@ def add_aimed_episodes(scenario: Scenario, profile: Profile, rng: SeededEntropy)
 def disrupt(
     rng: SeededEntropy, at: float, when: str, templates: Sequence[Fault], ids: tuple[str, ...]
 ) -> Iterator[Fault]:
-    one, for_s = rng.choice(ids), log_uniform(rng, *rng.weighted_choice(DURATIONS_S))
+    one = rng.choice(ids)
+    for_s = log_uniform(rng, *rng.weighted_choice(DURATIONS_S))
     sides: dict[tuple[str, ...], tuple[str, ...]] = {
         ("one",): (one,),
         ("some",): tuple(peer for peer in ids if peer != one),

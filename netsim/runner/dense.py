@@ -77,7 +77,8 @@ def add_dense_workflows(scenario: Scenario, profile: Profile, rng: SeededEntropy
     disruptions = choose_subset(rng, [*LOCAL_DISRUPTIONS, *(NETWORK_DISRUPTIONS if peers > 1 else ())])
     faults: list[Fault] = []
     for at in rng.arrivals(START_S, profile.seconds, rng.between(*profile.fault_interval_s)):
-        moment, templates = rng.weighted_choice(moments), rng.weighted_choice(disruptions)
+        moment = rng.weighted_choice(moments)
+        templates = rng.weighted_choice(disruptions)
         if not moment:
             templates = tuple(replace(each, on=("one",)) if each.on == ("trigger",) else each for each in templates)
         faults += disrupt(rng, at, moment, templates, peer_names(peers))

@@ -77,7 +77,8 @@ def _convert(document: Any) -> Scenario:
         (struct,) = _locate(document, path)[1]
         hint = f"valid fields: {', '.join(struct.cls.__struct_fields__)}"
         raise ScenarioProblem(f"{path}.{unknown[1]}".lstrip("."), "unknown field", hint)
-    message, hint = message[:1].lower() + message[1:], "correct the value"
+    message = message[:1].lower() + message[1:]
+    hint = "correct the value"
     if path.endswith(".type"):
         hint = f"use one of {', '.join(str(struct.tag) for struct in _locate(document, path.removesuffix('.type'))[1])}"
     elif wrong_type := _WRONG_TYPE.match(message):

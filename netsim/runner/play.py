@@ -123,13 +123,16 @@ def play(
     if scenario.conditions.raft_only:
         detect_busy_loop(world)
     monitor = InvariantMonitor(world, clients.record, _select_checkers(scenario.conditions))
-    check, text, at = OK, "", 0.0
+    check = OK
+    text = ""
+    at = 0.0
     try:
         for observe in observers:
             observe(world)
         _play(world, expand_load(scenario), clients, monitor)
     except Violation as violation:
-        check, text = violation.check, violation.text
+        check = violation.check
+        text = violation.text
     except Exception as error:  # noqa: BLE001 - any exception in a peer or the simulator is a bug to report
         check = "assertion" if isinstance(error, AssertionError) else "no_exception"
         text = "\n".join(traceback.format_exc().strip().splitlines()[-TRACEBACK_LINES:])

@@ -49,8 +49,11 @@ class _ShrinkSearch:
     """Tracks the smallest failing scenario and the remaining budget."""
 
     def __init__(self, scenario: Scenario, fails: Callable[[Scenario], bool], max_runs: int, until: float) -> None:
-        self.best, self._seed = scenario, scenario.seed
-        self.runs, self._max_runs, self._until = 0, max_runs, until
+        self.best = scenario
+        self._seed = scenario.seed
+        self.runs = 0
+        self._max_runs = max_runs
+        self._until = until
         self._fails = fails
         self._tried = {msgspec.json.encode(scenario)}
 
@@ -85,7 +88,8 @@ class _ShrinkSearch:
                 kept = items[:start] + items[start + size :]
                 try_reduction = self.try_with_seeds if pieces <= COARSE_PIECES else self.try_candidate
                 if try_reduction(replace(self.best, **{field: kept})):
-                    items, pieces = kept, max(pieces - 1, 2)
+                    items = kept
+                    pieces = max(pieces - 1, 2)
                     break
             else:
                 if size == 1:
@@ -102,7 +106,8 @@ def shrink(scenario: Scenario, fails: Callable[[Scenario], bool], runs: int, unt
         runs: Maximum number of candidates to run.
         until: The value of `time.monotonic` after which no further candidate is run.
     """
-    search, before = _ShrinkSearch(scenario, fails, runs, until), None
+    search = _ShrinkSearch(scenario, fails, runs, until)
+    before = None
     with suppress(_BudgetExhausted):
         while before != search.best:
             before = search.best
@@ -149,7 +154,8 @@ def _flows_of_one_task(best: Scenario) -> Iterator[Scenario]:
 
 def _fewer_peers(best: Scenario) -> Iterator[Scenario]:
     """Yield a scenario without the last peer and without the faults and operations that name it."""
-    removed, regions = PEER_NAMES[best.conditions.peers - 1], best.conditions.regions
+    removed = PEER_NAMES[best.conditions.peers - 1]
+    regions = best.conditions.regions
     regions = {name: tuple(peer for peer in peers if peer != removed) for name, peers in regions.items()}
     yield replace(
         best,

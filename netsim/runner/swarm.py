@@ -123,13 +123,16 @@ def expand_load(scenario: Scenario) -> Scenario:
 
 
 def _task_operations(scenario: Scenario, load: Load, ids: tuple[str, ...]) -> Iterator[Operation]:
-    rng, mix = SeededEntropy(f"{scenario.seed} load"), _mix(load.reads)
+    rng = SeededEntropy(f"{scenario.seed} load")
+    mix = _mix(load.reads)
     keys: list[str] = []
     for at in rng.arrivals(FIRST_OPERATION_S, scenario.load_seconds, 1.0 / load.rate):
-        do, via = _pick(rng, mix), rng.choice(ids)
+        do = _pick(rng, mix)
+        via = rng.choice(ids)
         if do in ("submit", "twin") or not keys:
             keys.append(f"k{len(keys) + 1}")
-            flow, other = random_flow(rng, scenario.conditions.run_s), rng.choice(ids)
+            flow = random_flow(rng, scenario.conditions.run_s)
+            other = rng.choice(ids)
             for peer in (via, other) if do == "twin" and other != via else (via,):
                 yield Operation(at=at, do="submit", via=peer, key=keys[-1], flow=flow)
         else:

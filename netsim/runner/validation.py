@@ -79,7 +79,8 @@ def _check_time(field: str, at: float, seconds: float) -> None:
 
 
 def _check_conditions(conditions: Conditions) -> None:
-    peers, (election_min_s, election_max_s) = peer_names(conditions.peers), conditions.election_s
+    peers = peer_names(conditions.peers)
+    (election_min_s, election_max_s) = conditions.election_s
     _require_range("conditions.spares", conditions.spares, 0, conditions.peers - 1)
     _require_range("conditions.heartbeat_s", conditions.heartbeat_s, 0.001, election_min_s / 3.01)
     _require_range("conditions.election_s", election_max_s, election_min_s + 0.001, 10.0)
@@ -88,7 +89,8 @@ def _check_conditions(conditions: Conditions) -> None:
         _require(minimum <= maximum, f"conditions.{name}", f"got {maximum} after {minimum}", "put the minimum first")
     for region, members in conditions.regions.items():
         for peer in members:
-            field, first = f"conditions.regions.{region}", conditions.region_of(peer)
+            field = f"conditions.regions.{region}"
+            first = conditions.region_of(peer)
             _require_choice(field, peer, peers)
             _require(first == region, field, f"peer {peer} is already in region {first}", "list each peer only once")
     for name in ("resources", "versions", "outdated"):
@@ -104,7 +106,9 @@ def _check_conditions(conditions: Conditions) -> None:
 
 def _check_workload(scenario: Scenario) -> None:
     """Check the random workload, and that the conditions allow the operations that the scenario lists or generates."""
-    conditions, load, used = scenario.conditions, scenario.load, {operation.do for operation in scenario.operations}
+    conditions = scenario.conditions
+    load = scenario.load
+    used = {operation.do for operation in scenario.operations}
     if conditions.raft_only and (load or not used <= {"read", *sessions.OPERATIONS}):
         hint = f"remove `load`, and use only the operations read, {', '.join(sessions.OPERATIONS)}"
         raise ScenarioProblem("conditions.raft_only", "the scenario has requests that would not be checked", hint)
@@ -129,7 +133,8 @@ def _check_workload(scenario: Scenario) -> None:
 
 def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> None:
     _require_choice(f"{path}.do", fault.do, FAULT_KINDS)
-    kind, got = FAULT_KINDS[fault.do], "none" if fault.amount is None else repr(fault.amount)
+    kind = FAULT_KINDS[fault.do]
+    got = "none" if fault.amount is None else repr(fault.amount)
     expected = kind.amount.check(fault.amount)
     _require(not expected, f"{path}.amount", f"got {got}, expected {expected}", "correct the value")
     _require(not fault.to or kind.has_other_side, f"{path}.to", f"{fault.do} does not use `to`", REMOVE)
@@ -143,7 +148,8 @@ def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> None:
 
 
 def _check_operation(path: str, operation: Operation, conditions: Conditions) -> None:
-    do, has_key = operation.do, operation.key or operation.do in KEYLESS_OPERATIONS
+    do = operation.do
+    has_key = operation.key or operation.do in KEYLESS_OPERATIONS
     _require_choice(f"{path}.do", do, CLIENTS)
     _require_choice(f"{path}.via", operation.via, (*peer_names(conditions.peers), "any", "leader", "follower"))
     _require(has_key, f"{path}.key", "the key is missing", f"name the target of {do}, as in key: k1")

@@ -72,8 +72,11 @@ class Connection:
     """The record of the latest request."""
 
     def __init__(self, shared: SharedState, host: SimHost, label: tuple[str, str]) -> None:
-        self._world, self._record = shared.world, shared.record
-        self.host, self.boot_id, self.peer = host, host.boot_id, host.live_peer
+        self._world = shared.world
+        self._record = shared.record
+        self.host = host
+        self.boot_id = host.boot_id
+        self.peer = host.live_peer
         self.deadline = self.peer.now() + self._world.conditions.deadline_s
         self.label = label
         self._world.wake(host.id)
@@ -111,7 +114,9 @@ class Connection:
         The content depends only on the idempotency key, so a repeated submission uploads the same blob again. Sometimes
         the client also uploads a value that it never uses.
         """
-        key, files, share = self.label[1], self.host.blobs, self._world.conditions.large_share
+        key = self.label[1]
+        files = self.host.blobs
+        share = self._world.conditions.large_share
         rng = self._world.stream(f"large values {key}")
         if not share or not rng.with_probability(share):
             return tasks
@@ -130,8 +135,12 @@ class SimClient(ABC):
     """The client that performs one operation. `via` is the peer or role that its next request goes to."""
 
     def __init__(self, shared: SharedState, operation: Operation, rng: SeededEntropy) -> None:
-        self.shared, self.world, self.record = shared, shared.world, shared.record
-        self.operation, self.key, self.via = operation, operation.key, operation.via
+        self.shared = shared
+        self.world = shared.world
+        self.record = shared.record
+        self.operation = operation
+        self.key = operation.key
+        self.via = operation.via
         self.rng = rng
 
     @abstractmethod
@@ -139,8 +148,10 @@ class SimClient(ABC):
 
     def pick_host(self) -> SimHost | None:
         """Return the host `via` if it is running, otherwise a random running host. Later requests go to any peer."""
-        via, self.via = self.via, "any"
-        live, named = self.world.live(), () if via == "any" else resolve_peers(self.world, (via,))
+        via = self.via
+        self.via = "any"
+        live = self.world.live()
+        named = () if via == "any" else resolve_peers(self.world, (via,))
         return next((host for host in live if host.id in named), None) or (self.rng.choice(live) if live else None)
 
     def connect(self) -> Connection | None:

@@ -124,7 +124,8 @@ class SimClients(SharedState):
                 self._propose(leader, [MakeReady(task.id)])
 
     def _clean_up(self, schedules_at: float, clean_checks: int) -> None:
-        leader, is_due = self.world.leader(), self.world.now >= schedules_at
+        leader = self.world.leader()
+        is_due = self.world.now >= schedules_at
         for host in self.world.hosts.values():
             for schedule in host.deployed.schedules if host.deployed and is_due else ():
                 controls.deploy(self.world, host, schedule.name, 0)

@@ -85,7 +85,8 @@ class ControlClient(SingleRequestClient):
 
     def _purge(self, connection: Connection, task: TaskId | None) -> None:
         """Permanently delete a finished task, then resubmit it with its idempotency key and erase the old one."""
-        peer, record = connection.peer, self.record
+        peer = connection.peer
+        record = self.record
         if task is None or (found := peer.find(task)) is None or not found.end_seq or not peer.replica.history_complete:
             return
         record.purge_requested.add(task)
@@ -102,11 +103,13 @@ class ControlClient(SingleRequestClient):
 
 def _build_command(operation: Operation, peer: Peer, task: TaskId | None) -> Command | None:
     """Build the Raft command for an operation, or return None if the object to act on does not exist."""
-    do, key = operation.do, operation.key
+    do = operation.do
+    key = operation.key
     match do:
         case "set_schedule":
             params = operation.params_as(ScheduleParams)
-            rule, template = f"every {params.every_s}s", _build_template(params)
+            rule = f"every {params.every_s}s"
+            template = _build_template(params)
             spec = ScheduleSpec(rule, "UTC", template, 0, params.overlap, params.catch_up, params.window_s * 1000)
             return SetSchedule(SCHEDULE_NAMESPACE, key, spec, *_next_and_now_ms(rule, peer))
         case "delete_schedule" | "pause_schedule":
@@ -148,8 +151,11 @@ class KvClient(SingleRequestClient):
     """Reads or writes a key. A compare-and-set expects what the last client of the same peer has seen."""
 
     def send(self, connection: Connection) -> None:
-        key, params, number = self.key, self.operation.params_as(KvParams), self.shared.next_number("kv")
-        known, known_key = self.shared.known_values, (self.operation.via, key)
+        key = self.key
+        params = self.operation.params_as(KvParams)
+        number = self.shared.next_number("kv")
+        known = self.shared.known_values
+        known_key = (self.operation.via, key)
         version, previous = known.get(known_key, (0, None))
         f = "read" if self.operation.do == "kv_get" else "cas" if params.compare else "write"
         argument: HistoryValue = (previous, params.value) if params.compare else params.value  # type: ignore[assignment]  # None is a valid value
@@ -194,7 +200,8 @@ def deploy(world: World, host: SimHost, name: str, version: int) -> None:
     """
     schedules = [] if host.deployed is None else [old for old in host.deployed.schedules if old.name != name]
     if version:
-        rule, args = f"every {1 + version // 2 % 2}s", HandlerBehavior(version / 10_000, 0).encode()
+        rule = f"every {1 + version // 2 % 2}s"
+        args = HandlerBehavior(version / 10_000, 0).encode()
         schedules.append(
             ScheduleDeclaration(name, rule, SCHEDULE_NAMESPACE, args=args, overlap="allow", catch_up="all")
         )

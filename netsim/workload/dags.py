@@ -32,7 +32,8 @@ def random_flow(rng: SeededEntropy, run_s: tuple[float, float]) -> Flow:
         if depth < MAX_DEPTH and not (depth and rng.with_probability(0.6)):
             parts = tuple(subflow(depth + 1) for _ in range(1 + rng.below(3)))
             return SequentialFlow(parts) if rng.with_probability(0.6) else ParallelFlow(parts)
-        failures, needs_success = rng.below(6) if rng.with_probability(0.25) else 0, rng.with_probability(0.4)
+        failures = rng.below(6) if rng.with_probability(0.25) else 0
+        needs_success = rng.with_probability(0.4)
         return TaskFlow(rng.rounded(*run_s, 4), failures, needs_success, namespace, priority=10 * rng.below(3))
 
     return subflow(0 if rng.with_probability(0.2) else MAX_DEPTH)

@@ -67,29 +67,38 @@ def _locks(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) 
         for_s=rng.rounded(0.02, 0.3, 3),
         times=1 + rng.below(3),
     )
-    kind, name = rng.below(12), f"l{rng.below(3)}"
+    kind = rng.below(12)
+    name = f"l{rng.below(3)}"
     if kind < 6:
         also = tuple(f"l{n}" for n in range(3) if n > int(name[1:]) and rng.with_probability(0.3))
-        shared, delay_s = not also and rng.with_probability(0.3), 0.5 if rng.with_probability(0.2) else 0.0
+        shared = not also and rng.with_probability(0.3)
+        delay_s = 0.5 if rng.with_probability(0.2) else 0.0
         params = replace(params, also=also, shared=shared, delay_s=delay_s)
     elif kind < 8:
-        params, name = replace(params, kind="semaphore", permits=1 + rng.below(3)), "places"
+        params = replace(params, kind="semaphore", permits=1 + rng.below(3))
+        name = "places"
     elif kind < 10:
-        params, name = replace(params, kind="election", for_s=3 * params.for_s), "office"
+        params = replace(params, kind="election", for_s=3 * params.for_s)
+        name = "office"
     elif kind == 10:
-        max_hold_s, name = rng.rounded(0.2, 1.0, 2), "round"
+        max_hold_s = rng.rounded(0.2, 1.0, 2)
+        name = "round"
         params = replace(params, kind="ring", max_hold_s=max_hold_s, for_s=3 * params.for_s, priority=rng.below(3))
     else:
-        params, name = replace(params, kind="membership", for_s=5 * params.for_s), "crew"
+        params = replace(params, kind="membership", for_s=5 * params.for_s)
+        name = "crew"
     if round(params.for_s * 1000) % 8 == 0:  # Some of these holders are too slow to confirm the revocation.
         params = replace(params, is_revoked=True, for_s=4 * params.ttl_s if params.times == 1 else params.for_s)
     yield Operation(at=at, do="acquire", key=name, params=params)
 
 
 def _barriers(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    parties, rounds = 2 + rng.below(3), 1 + rng.below(3)
-    timeout_s, breaks = rng.rounded(1.0, 8.0, 1), rng.with_probability(0.5)
-    missing, late_s = rng.with_probability(0.15), rng.between(0.0, 4.0) if rng.with_probability(0.4) else 0.0
+    parties = 2 + rng.below(3)
+    rounds = 1 + rng.below(3)
+    timeout_s = rng.rounded(1.0, 8.0, 1)
+    breaks = rng.with_probability(0.5)
+    missing = rng.with_probability(0.15)
+    late_s = rng.between(0.0, 4.0) if rng.with_probability(0.4) else 0.0
     for n in range(parties - missing):
         params = BarrierParams(
             party=f"p{n}",
@@ -111,7 +120,8 @@ def _counters(rng: SeededEntropy, at: float, _count: int, _conditions: Condition
 
 
 def _double_barriers(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
-    parties, breaks = 2 + rng.below(3), rng.with_probability(0.5)
+    parties = 2 + rng.below(3)
+    breaks = rng.with_probability(0.5)
     for n in range(parties):
         params = BarrierParams(
             party=f"p{n}",
@@ -249,7 +259,8 @@ def generate_controls(scenario: Scenario, rates: dict[str, float], ids: tuple[st
     `rates` maps each workload's name in `GENERATORS` to how often it starts per virtual second.
     """
     for label, kind in sorted((GENERATOR_STREAMS.get(name, name), name) for name in rates):
-        rng, until = SeededEntropy(f"{scenario.seed} {label}"), scenario.load_seconds
+        rng = SeededEntropy(f"{scenario.seed} {label}")
+        until = scenario.load_seconds
         for count, at in enumerate(rng.arrivals(0.5, until, 1.0 / rates[kind])):
             for operation in list(GENERATORS[kind](rng, at, count, scenario.conditions)):
                 yield replace(operation, via=rng.choice(ids), at=min(round(operation.at, 4), until))
@@ -286,7 +297,8 @@ def _replaced_runs(rng: SeededEntropy, at: float, count: int, conditions: Condit
 
 def _deploys(rng: SeededEntropy, at: float, count: int, conditions: Conditions) -> Iterator[Operation]:
     """Generate a rolling deploy that adds, changes or removes a declared schedule. Some deploys stop halfway."""
-    key, peers = f"declared{rng.below(2)}", peer_names(conditions.peers)
+    key = f"declared{rng.below(2)}"
+    peers = peer_names(conditions.peers)
     version = 0 if count > 1 and rng.with_probability(0.2) else count + 1
     for n, peer in enumerate(peers[: 1 + rng.below(len(peers))] if rng.with_probability(0.5) else peers):
         yield Operation(at=at + 0.4 * n, do="deploy", key=key, params=DeployParams(peer=peer, version=version))
@@ -456,7 +468,8 @@ def _rollouts(rng: SeededEntropy, at: float, count: int, _conditions: Conditions
 
 def _namespace_moves(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
     """Generate an attempt to move a namespace to another shard and back, with writes before, during and after it."""
-    key, start = f"moving-{rng.below(MOVING_NAMESPACES)}", at
+    key = f"moving-{rng.below(MOVING_NAMESPACES)}"
+    start = at
     for do in ("empty_namespace", "empty_namespace", "transfer_namespace", "receive_namespace"):
         yield Operation(at=at, do=do, key=key)
         at += rng.between(0.005, 0.25)

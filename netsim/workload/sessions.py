@@ -19,7 +19,9 @@ class SessionRequestClient(SingleRequestClient):
     """Sends one request, and records the lease that it obtains."""
 
     def send(self, connection: Connection) -> None:
-        peer, do, session = connection.peer, self.operation.do, self.key
+        peer = connection.peer
+        do = self.operation.do
+        session = self.key
         until = self.world.now + MIN_TTL_MS / 1000 * (1.0 - self.world.conditions.drift)
 
         def on_reply(outcome: Outcome, index: int) -> None:

@@ -47,7 +47,10 @@ MAX_KEYS = 1_000
 
 class ShardClient(SingleRequestClient):
     def send(self, connection: Connection) -> None:
-        self._connection, peer, namespace, do = connection, connection.peer, self.key, self.operation.do
+        self._connection = connection
+        peer = connection.peer
+        namespace = self.key
+        do = self.operation.do
         if do == "write_namespace":
             self._write(peer, namespace, self.rng.choice(WRITES))
         elif do == "empty_namespace":
@@ -82,7 +85,8 @@ class ShardClient(SingleRequestClient):
     # --- Applications and the operator
 
     def _write(self, peer: Peer, namespace: str, kind: str) -> None:
-        name, run_s = f"w{len(self.record.requests)}", self.rng.rounded(0.01, 0.3, 3)
+        name = f"w{len(self.record.requests)}"
+        run_s = self.rng.rounded(0.01, 0.3, 3)
         write = NamespaceWrite(namespace, kind, self.record.remote_owners.get(namespace))
         if kind == "task":
             self._propose(Submit((new_task(peer.new_id(), HandlerBehavior(run_s, 0), namespace=namespace),)), write)
@@ -111,7 +115,8 @@ class ShardClient(SingleRequestClient):
 
     def _receive(self, peer: Peer, namespace: str) -> None:
         """Read the namespace's record from a peer, which may lag behind, and take it over if it is new."""
-        record, known = peer.machine.shards.owners.get(namespace), self.record.remote_owners.get(namespace)
+        record = peer.machine.shards.owners.get(namespace)
+        known = self.record.remote_owners.get(namespace)
         if record is not None and (known is None or record.epoch > known.epoch):
             self.record.remote_owners[namespace] = record
             self.shared.owner_records.append(record)

@@ -44,7 +44,8 @@ class SlowSubscriber(SimClient):
         if subscription.gap:
             self._stream.events.append(GAP)
         self.world.record("subscribe", host.id, after=f"{at}.{n}", gap=subscription.gap)
-        boot_id, limit = host.boot_id, len(buffer) + self._buffer_events
+        boot_id = host.boot_id
+        limit = len(buffer) + self._buffer_events
 
         def poll() -> None:
             is_slow = self.shared.is_running

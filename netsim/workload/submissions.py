@@ -22,8 +22,11 @@ class OutboxClient(SingleRequestClient):
     """Submits a task to a peer's outbox, and records the peer and the submission's number in that outbox."""
 
     def send(self, connection: Connection) -> None:
-        host, peer, params = connection.host, connection.peer, self.operation.params_as(OutboxParams)
-        args, disk = HandlerBehavior(params.run_s, params.failures).encode(), host.disk.wipes
+        host = connection.host
+        peer = connection.peer
+        params = self.operation.params_as(OutboxParams)
+        args = HandlerBehavior(params.run_s, params.failures).encode()
+        disk = host.disk.wipes
         merge = MERGE_HANDLER if params.on_conflict == "merge" else ""
         partition = PartitionOptions(params.on_partition, params.run_offline, params.on_conflict, merge, COMPENSATION)
         task = NewTask(
@@ -38,7 +41,8 @@ class OutboxClient(SingleRequestClient):
         )
         self.record.outbox_keys[task.id] = self.key
         self.record.outbox_owners[task.id] = host.id
-        reply, request = connection.track(), connection.request
+        reply = connection.track()
+        request = connection.request
 
         def on_response(outcome: Outcome, index: int) -> None:
             if not isinstance(request.outcome, Unknown):
@@ -66,10 +70,13 @@ class UniqueKeyClient(SingleRequestClient):
             self.world.after(RESEND_S, self.start, tries + 1)
 
     def send(self, connection: Connection) -> None:
-        peer, params = connection.peer, self.operation.params_as(UniqueParams)
-        debounce_ms, debounce_max_ms = round(params.debounce_s * 1000), round(params.debounce_max_s * 1000)
+        peer = connection.peer
+        params = self.operation.params_as(UniqueParams)
+        debounce_ms = round(params.debounce_s * 1000)
+        debounce_max_ms = round(params.debounce_max_s * 1000)
         options = TaskOptions(unique_key=params.unique_key, debounce_ms=debounce_ms, debounce_max_ms=debounce_max_ms)
-        behavior, delay_ms = HandlerBehavior(params.run_s, int(params.fails)), round(params.delay_s * 1000)
+        behavior = HandlerBehavior(params.run_s, int(params.fails))
+        delay_ms = round(params.delay_s * 1000)
         task = new_task(peer.new_id(), behavior, key=self.key, options=options, delay_ms=delay_ms)
         (task,) = connection.upload_arguments([task])
         self.record.delays_ms[task.id] = delay_ms

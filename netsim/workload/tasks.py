@@ -28,7 +28,8 @@ class TaskClient(SimClient):
     """The number of the request whose response the client is waiting for, or 0."""
 
     def start(self) -> None:
-        do, task = self.operation.do, self.shared.accepted.get(self.key)
+        do = self.operation.do
+        task = self.shared.accepted.get(self.key)
         if do == "submit":
             self.shared.submitted.setdefault(self.key, self.operation)
         if (task and self._resends) or (not task and do in ("cancel", "retry", "get")):
@@ -52,7 +53,8 @@ class TaskClient(SimClient):
             self._read(connection, number, task or TaskId(""))
 
     def _submit(self, connection: Connection, number: int) -> None:
-        peer, reply = connection.peer, connection.track(partial(self._on_outcome, number))
+        peer = connection.peer
+        reply = connection.track(partial(self._on_outcome, number))
         tasks = build_tasks(self.operation.flow or TaskFlow(), self.key, peer.new_id, self.operation.at)
         self._log(number, "invoke", tasks[0].id, do="submit", key=self.key)
         connection.request.ids = tuple(task.id for task in tasks)
@@ -62,7 +64,8 @@ class TaskClient(SimClient):
         peer.submit(connection.upload_arguments(tasks), connection.deadline, reply)
 
     def _read(self, connection: Connection, number: int, task: TaskId) -> None:
-        peer, do = connection.peer, self.operation.do
+        peer = connection.peer
+        do = self.operation.do
         self._log(number, "invoke", None, do=do, key=self.key)
         responses_before = len(self.record.responses)
 

@@ -52,7 +52,8 @@ Send = Callable[[Connection, Reply], None]
 
 class WorkflowClient(SimClient):
     def start(self) -> None:
-        self._params, self._started_at = self.operation.params_as(WorkflowParams), self.world.now
+        self._params = self.operation.params_as(WorkflowParams)
+        self._started_at = self.world.now
         self.via = "any"
         self._repeated: set[str] = set()
         self._begin()
@@ -69,7 +70,8 @@ class WorkflowClient(SimClient):
     ) -> Callable[[], None]:
         """Send a request after a delay. Return a function that ends the delay early."""
         self.shared.pending[UNFINISHED] += 1
-        is_open, is_delayed = True, True
+        is_open = True
+        is_delayed = True
 
         def end_delay() -> None:
             nonlocal is_delayed
@@ -121,7 +123,8 @@ class WorkflowClient(SimClient):
         self._request(REPEAT_AFTER_S, send_and_record)
 
     def _submit(self, connection: Connection, reply: Reply) -> None:
-        params, stop_ms = self._params, max(1, round(self._params.stop_s * 1000))
+        params = self._params
+        stop_ms = max(1, round(self._params.stop_s * 1000))
         changed_at = self._started_at + params.change_s if params.change_s else -CHANGE_S
         deadline_ms = WALL_START_MS + round((self._started_at + params.stop_s) * 1000)
         script = WorkflowScript(
@@ -145,7 +148,8 @@ class WorkflowClient(SimClient):
         connection.peer.submit(connection.upload_arguments([task]), connection.deadline, reply)
 
     def _on_submitted(self, done: Done) -> None:
-        self._task, params = TaskId(done.value[0]), self._params
+        self._task = TaskId(done.value[0])
+        params = self._params
         self._signal_after(0)
         if params.needs_operator:
             self._release_when_held()
@@ -273,7 +277,8 @@ class UpdateClient(WorkflowClient):
         connection.peer.submit(connection.upload_arguments([task]), connection.deadline, reply)
 
     def _on_sent(self, number: int, done: Done) -> None:
-        task, params = TaskId(done.value[0]), self._params
+        task = TaskId(done.value[0])
+        params = self._params
         if number % 3:
             self._await_reply(task, number)
         if (self.key, number) in self.record.start_signals:

@@ -36,11 +36,14 @@ class SimBlobFiles:
 
     def take_image(self) -> Callable[[], None]:
         """Copy the files, and return a function that puts the copy back."""
-        image, rotted, damaged = dict(self.flushed), set(self.rotted), dict(self.damaged)
+        image = dict(self.flushed)
+        rotted = set(self.rotted)
+        damaged = dict(self.damaged)
 
         def revert() -> None:
             self.reverted |= self.flushed.keys() - image.keys()
-            self.flushed, self.inbox = dict(image), {}
+            self.flushed = dict(image)
+            self.inbox = {}
             self.rotted, self.damaged = set(rotted), dict(damaged)
 
         return revert
@@ -132,7 +135,8 @@ def attach_blob(value: bytes, files: SimBlobFiles, namespace: str, label: str) -
 
 class _Writer:
     def __init__(self, files: SimBlobFiles, namespace: str) -> None:
-        self._files, self._namespace = files, namespace
+        self._files = files
+        self._namespace = namespace
         self._chunks: list[bytes] = []
 
     def write(self, chunk: bytes) -> None:

@@ -105,7 +105,8 @@ class SeededEntropy:
         if name not in ("random", "getrandbits"):
             raise AttributeError(name)
         stream = random.Random(self._seed)
-        self.random, self.getrandbits = stream.random, stream.getrandbits
+        self.random = stream.random
+        self.getrandbits = stream.getrandbits
         return vars(self)[name]
 
     def below(self, n: int) -> int:

@@ -352,7 +352,9 @@ class SimCluster(Timeline):
         if host.freezes:
             return
         self.record("thaw", peer_id)
-        peer, held, host.held_inputs = host.peer, host.held_inputs, []
+        peer = host.peer
+        held = host.held_inputs
+        host.held_inputs = []
         for call in held:
             if host.peer is peer:  # An earlier input may have killed the process.
                 self.call_catching_kill(call, peer)
@@ -392,7 +394,8 @@ class SimCluster(Timeline):
 
     @periodic
     def _step(self, host: SimHost) -> None:
-        now, peer = self.now, host.peer
+        now = self.now
+        peer = host.peer
         if host.step_at != now or peer is None:
             return  # The step was rescheduled, or the process has stopped.
         host.step_at = NEVER
@@ -426,7 +429,8 @@ class SimCluster(Timeline):
             self.wake(peer_id)
 
     def _trace_changes(self, host: SimHost, peer: Peer, observed: PeerObservation) -> None:
-        before, host.observed = host.observed, observed
+        before = host.observed
+        host.observed = observed
         role, term, commit, applied, _ = observed
         if (role, term) != before[:2]:
             self.record("role", host.id, role=role, term=term)
@@ -501,7 +505,8 @@ class SimProcess:
     # --- Failpoints
 
     def hit(self, point: str) -> None:
-        world, host = self.world, self.host
+        world = self.world
+        host = self.host
         world.reached[point] += 1
         for watcher in world.failpoint_watchers.pop(point, ()):
             watcher(host.id)
@@ -514,7 +519,8 @@ class SimProcess:
     # --- Workers
 
     def create_scripted_workers(self) -> SimWorkers:
-        world, host = self.world, self.host
+        world = self.world
+        host = self.host
         if world.make_workflow_workers is not None:
             world.workflow_workers[host.id] = world.make_workflow_workers(self)
         files = host.blobs if world.conditions.large_share else None
@@ -526,7 +532,8 @@ class SimProcess:
         self._deliver(lambda peer: peer.on_work_done(attempt.task, attempt.fence, NO_WORKER))
 
     def on_start(self, attempt: Attempt) -> None:
-        world, host = self.world, self.host
+        world = self.world
+        host = self.host
         start = StartedAttempt(host.id, host.boot_id, attempt, host.has_lease)
         if attempt.fence:
             world.started_attempts.append(start)
@@ -543,7 +550,10 @@ class SimProcess:
         self._deliver(lambda peer: peer.on_work_done(attempt.task, attempt.fence, report))
 
     def on_finish(self, attempt: Attempt, label: str, outcome: AttemptOutcome) -> None:
-        world, host, task, fence = self.world, self.host, attempt.task, attempt.fence
+        world = self.world
+        host = self.host
+        task = attempt.task
+        fence = attempt.fence
         if not self.is_running:
             return  # The worker died with its process.
         if attempt.handler in WORKFLOWS and isinstance(self.work, SimWorkers):

@@ -61,7 +61,8 @@ class SimFile:
     def _undo(self, entropy: SeededEntropy, offset: int, before: bytes, length: int, keep: float) -> None:
         for start in range(offset - offset % SECTOR, offset + max(len(before), 1), SECTOR):
             if not entropy.with_probability(keep):
-                lo, hi = max(start, offset), min(start + SECTOR, offset + len(before))
+                lo = max(start, offset)
+                hi = min(start + SECTOR, offset + len(before))
                 self.data[lo:hi] = before[lo - offset : hi - offset]
         if len(self.data) > length and not entropy.with_probability(keep):
             del self.data[length:]
@@ -112,7 +113,8 @@ class SimDisk:
         """Connect the disk to a newly started peer process, and discard the writes that the previous one had queued."""
         self._boot_id += 1
         self._queue.clear()
-        self._done, self._failed = done, failed
+        self._done = done
+        self._failed = failed
 
     @property
     def flushing_since(self) -> float:
@@ -163,7 +165,8 @@ class SimDisk:
             return
         self.last_flush_s = self._now() - self._started_at
         ticket, ops = self._queue[0]
-        reason, self.fail_next = self.fail_next, None
+        reason = self.fail_next
+        self.fail_next = None
         if reason is None and "enospc" in self.shortages and any(type(op) is Create for op in ops):
             reason = "ENOSPC"
         if reason is not None:
@@ -267,7 +270,8 @@ class SimDisk:
 
     def take_image(self) -> Callable[[], None]:
         """Copy the disk, and return a function that replaces its contents with the copy."""
-        files, restorers = deepcopy(self.files), [listener() for listener in self.image_listeners]
+        files = deepcopy(self.files)
+        restorers = [listener() for listener in self.image_listeners]
 
         def put_back() -> None:
             self.wipe()

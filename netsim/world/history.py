@@ -59,7 +59,9 @@ class SimHistory:
         return lambda: vars(self).update({name: copy(value) for name, value in image.items()})
 
     def _reindex(self) -> None:
-        self._by_id, self._by_key, self._by_name = {}, {}, {}
+        self._by_id = {}
+        self._by_key = {}
+        self._by_name = {}
         for _, row in sorted(self._rows.items()):
             self._index(row)
 

@@ -167,7 +167,9 @@ class SimNetwork:
         connection = link.connection
         if connection is None or link.blocked or link.stalled:
             return
-        held, connection.held, connection.held_bytes = connection.held, [], 0
+        held = connection.held
+        connection.held = []
+        connection.held_bytes = 0
         for frame in held:
             self._deliver_later(link, connection, frame)
 
@@ -201,7 +203,8 @@ class SimNetwork:
     def _dial(self, link: SimLink) -> None:
         """Try to connect until it succeeds. If a fault prevents it, the end of that fault starts the attempts again."""
         link.dialling = False
-        source, target = self._hosts[link.source], self._hosts[link.target]
+        source = self._hosts[link.source]
+        target = self._hosts[link.target]
         if link.blocked or self.links[link.target, link.source].blocked or source.freezes or target.freezes:
             return
         if source.peer is not None and target.peer is not None:
@@ -210,7 +213,8 @@ class SimNetwork:
             self._dial_soon(link)
 
     def _shake_hands(self, link: SimLink, dialler: Peer, acceptor: Peer) -> None:
-        source, target = link.source, link.target
+        source = link.source
+        target = link.target
         if acceptor.on_hello(hello := dialler.hello()) is not None:
             if (lineage := acceptor.hello().lineage) != hello.lineage:
                 dialler.on_lineage(target, lineage)
@@ -232,7 +236,8 @@ class SimNetwork:
         reading the old socket alongside a new one.
         """
         link = self.links[source, target]
-        connection, link.connection = link.connection, None
+        connection = link.connection
+        link.connection = None
         if connection is None:
             return
         connection.delivers = deliver_after_s > 0.0 and not connection.half_open

@@ -68,5 +68,6 @@ def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescripto
         base = replace(base, handlers=(*base.handlers, *WORKFLOWS), declared=declared)
     if peer in conditions.versions:
         base = replace(base, versions={HANDLER: conditions.versions[peer]})
-    region, resources = conditions.region_of(peer), conditions.resources.get(peer, {})
+    region = conditions.region_of(peer)
+    resources = conditions.resources.get(peer, {})
     return replace(base, region=region, resources=resources) if region or resources else base

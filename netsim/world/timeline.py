@@ -76,7 +76,8 @@ class Timeline(TimeSource):
 
     def run_until(self, condition: Callable[[], bool] | None, within_s: float) -> bool:
         """Run until `condition()` is true. Returns False if that takes more than `within_s` virtual seconds."""
-        calls, end = self._calls, self.now + within_s
+        calls = self._calls
+        end = self.now + within_s
         heappush(calls, (end, LAST_SEQUENCE, None, ()))
         self._ends.append(end)
         try:

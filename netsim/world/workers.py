@@ -255,7 +255,8 @@ class SimWorkers:
         elif attempt.args.startswith(b'{"run_s"'):
             self._run_script(attempt, _BEHAVIOR_DECODER.decode(attempt.args))
         else:
-            run_s, fails = self.rng.between(*self.run_s), self.rng.with_probability(self.failure_rate)
+            run_s = self.rng.between(*self.run_s)
+            fails = self.rng.with_probability(self.failure_rate)
             self._run_script(attempt, HandlerBehavior(run_s, attempt.attempt if fails else 0))
 
     def _run_script(self, attempt: Attempt, behavior: HandlerBehavior) -> None:

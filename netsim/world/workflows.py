@@ -345,7 +345,8 @@ class WorkflowChannel:
     running: dict[TaskId, ObservedAttempt] = field(default_factory=dict)
 
     def on_start(self, attempt: Attempt) -> None:
-        host, task = self.host, attempt.task
+        host = self.host
+        task = attempt.task
         record = host.live_peer.machine.workflows.get(task)
         restarts = 0 if record is None else record.restarts
         observed = ObservedAttempt(

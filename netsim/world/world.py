@@ -32,7 +32,8 @@ class World(SimCluster):
         If `spec.for_s` is set, the fault ends automatically after that many seconds.
         """
         self._fault_count += 1
-        kind, fault = FAULT_KINDS[spec.do], ActiveFault(self, spec, self._fault_count)
+        kind = FAULT_KINDS[spec.do]
+        fault = ActiveFault(self, spec, self._fault_count)
         fault.trace("fault")
         if self.trace.keep:  # Reports name the peers that roles such as `leader` stood for.
             other_side = fault.other_side if kind.has_other_side else ()
@@ -75,7 +76,9 @@ class World(SimCluster):
         for fault in self.active_faults:
             fault.end()
         for peer_id, host in self.hosts.items():
-            host.armed, host.kept_down, host.disk.fail_next = None, 0, None
+            host.armed = None
+            host.kept_down = 0
+            host.disk.fail_next = None
             host.freezes = min(host.freezes, 1)
             self.thaw(peer_id)
             host.clock.wall_offset_ms = 0

@@ -58,7 +58,8 @@ def send_request(
         OSError: The connection or the TLS handshake failed, the response is invalid, or `timeout_s` has passed.
     """
     data = b"" if body is None else msgspec.json.encode(body)
-    scheme, received = "http" if tls is None else "https", b""
+    scheme = "http" if tls is None else "https"
+    received = b""
     endpoint = format_endpoint(address) if isinstance(address, Path) else f"{scheme}://{address}"
     with create_pool(endpoint, tls, 1) as pool, closing(_PeerExchange()) as exchange:
         exchange.deadline = time.monotonic() + timeout_s

@@ -85,12 +85,15 @@ def join(options: JoinOptions, timeout_s: float, on_retry: Callable[[str], None]
     Raises:
         JoinError: The cluster rejected the request, or the timeout expired.
     """
-    file, state_file = options.directory / CLUSTER_FILE, options.directory / JOIN_STATE_FILE
+    file = options.directory / CLUSTER_FILE
+    state_file = options.directory / JOIN_STATE_FILE
     if file.exists() and not state_file.exists():
         raise JoinError(f"{file} already exists and was not created by `quorate peer --join`", "Use another --dir.")
     if file.exists():
         return file, _read_state(state_file).id
-    state, deadline, last_error = _prepare_state(options), time.monotonic() + timeout_s, ""
+    state = _prepare_state(options)
+    deadline = time.monotonic() + timeout_s
+    last_error = ""
     while True:
         try:
             return file, _join_once(options, state)
@@ -127,7 +130,9 @@ def _prepare_state(options: JoinOptions) -> JoinState:
 
 def _join_once(options: JoinOptions, state: JoinState) -> str:
     """Send the join request and return the peer's ID. Write the credentials, the join state and the cluster file."""
-    directory, tls, csr = options.directory, _establish_trust(options), b""
+    directory = options.directory
+    tls = _establish_trust(options)
+    csr = b""
     new_key = directory / CERTIFICATES.ca.with_name("join.key")
     if tls is not None and not (state.id and (directory / CERTIFICATES.for_peer(state.id).cert).exists()):
         key, csr = certs.create_signing_request()
@@ -183,7 +188,9 @@ def _establish_trust(options: JoinOptions) -> ssl.SSLContext | None:
 
 def _call_peer(endpoint: str, tls: ssl.SSLContext | None, operation: Endpoint[Any], body: object = None) -> bytes:
     """Send a request and return the body of a 200 response. Raises _RetryableError or JoinError otherwise."""
-    address, method, path = _parse_endpoint(endpoint), operation.method, operation.path
+    address = _parse_endpoint(endpoint)
+    method = operation.method
+    path = operation.path
     headers = {"Content-Type": "application/json", "Quorate-Timeout": "10"} if body is not None else {}
     try:
         response = send_request(address, tls, method, path, timeout_s=REQUEST_TIMEOUT_S, body=body, headers=headers)

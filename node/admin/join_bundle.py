@@ -73,7 +73,8 @@ class JoinBundleIssuer:
         if any(other.id == peer for other in other_shards):
             message = f"the peer ID {peer!r} is in use in shard {self._config.shard_of(peer)!r}; choose another ID"
             raise JoinRejectedError("id", message)
-        peers, leader = (*self._existing_peers(members, peer), new_peer, *other_shards), self._config.leader
+        peers = (*self._existing_peers(members, peer), new_peer, *other_shards)
+        leader = self._config.leader
         regions = tuple(region for region in leader.regions if any(known.region == region for known in peers))
         config = replace(
             self._config,

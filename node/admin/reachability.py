@@ -42,7 +42,8 @@ class ProbeError(Exception):
 
     def __init__(self, message: str, fix: str, level: Severity = "failed") -> None:
         super().__init__(message)
-        self.fix, self.level = fix, level
+        self.fix = fix
+        self.level = level
 
 
 class UnreachableError(ProbeError):
@@ -134,7 +135,8 @@ class Prober:
             sent_at_ms = time.time() * 1000
             response = send_request(peer.api_address, self.http_tls, "GET", "/readyz", timeout_s=TIMEOUT_S)
         # The Date header is truncated to whole seconds, so add half a second.
-        half_rtt_ms, ahead_ms = (time.time() * 1000 - sent_at_ms) / 2, None
+        half_rtt_ms = (time.time() * 1000 - sent_at_ms) / 2
+        ahead_ms = None
         with suppress(ValueError, TypeError):
             remote_ms = parsedate_to_datetime(response.headers.get("Date", "")).timestamp() * 1000 + 500
             ahead_ms = remote_ms - sent_at_ms - half_rtt_ms
@@ -146,11 +148,14 @@ class Prober:
 
     def fetch(self, peer: PeerConfig, endpoint: Endpoint[T]) -> T:
         """Read an endpoint with `QUORATE_TOKEN` and, if it is on this host, the admin certificate."""
-        token, context, files = os.environ.get("QUORATE_TOKEN"), self.http_tls, self.config.tls
+        token = os.environ.get("QUORATE_TOKEN")
+        context = self.http_tls
+        files = self.config.tls
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         try:
             if files is not None and (context is None or os.access(files.for_peer(certs.ADMIN).key, os.R_OK)):
-                admin, context = files.for_peer(certs.ADMIN), ssl.create_default_context(cafile=files.ca)
+                admin = files.for_peer(certs.ADMIN)
+                context = ssl.create_default_context(cafile=files.ca)
                 context.load_cert_chain(admin.cert, admin.key)
             address = peer.api_address
             reply = send_request(address, context, "GET", endpoint.path, timeout_s=FETCH_TIMEOUT_S, headers=headers)

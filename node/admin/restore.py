@@ -95,7 +95,8 @@ def roll_back(config: ClusterConfig) -> None:
 
     The result is a new cluster, so that its fencing tokens are higher than those that were issued after the upgrade.
     """
-    peer, wall_ms = config.peers[0], _plausible_wall_ms()
+    peer = config.peers[0]
+    wall_ms = _plausible_wall_ms()
     with closing(LockedDirectory(peer.data)) as directory:
         verify_rollback_copy(config)
         with rollback_copy.put_back(peer.data):
@@ -140,7 +141,8 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
         backup = verify_backup(stream)
     _require_same_shard(config, peer_id, backup)
     _require_no_quorum(config, peer_id)
-    data, wall_ms = config.peer(peer_id).data, _plausible_wall_ms()
+    data = config.peer(peer_id).data
+    wall_ms = _plausible_wall_ms()
     with closing(LockedDirectory(data)) as directory:
         if names := sorted(path.name for path in data.iterdir() if path.is_file() and path.name != LOCK_NAME):
             raise RestoreError(f"{data} is not empty (found {names[0]}); move its files aside or use another peer")
@@ -158,7 +160,8 @@ def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
             writer=describe_writer(_offline_settings(config, peer_id)),
         )
         peer_ids = [peer.id for peer in config.group_of(peer_id)]
-        state, nonce = _read_parts(file, bytes), secrets.token_hex(16)
+        state = _read_parts(file, bytes)
+        nonce = secrets.token_hex(16)
         batches = admin_restore.restore_from_backup(backup.snapshot, state, identity, peer_ids, nonce, wall_ms)
         try:
             directory.submit(0, next(batches))  # From here on, a peer cannot take the directory for an empty one.
@@ -187,7 +190,8 @@ def _require_no_quorum(config: ClusterConfig, peer_id: str) -> None:
 
 def _require_same_shard(config: ClusterConfig, peer_id: str, backup: BackupContents) -> None:
     """Reject the backup of another shard. The name of the cluster may differ, so that a backup can be tested."""
-    record, default = backup.machine.shards.local, config.default_shard or ""
+    record = backup.machine.shards.local
+    default = config.default_shard or ""
     # An unsharded cluster can have become the default shard since the backup.
     saved = (default, default) if record is None else (record.name, record.default)
     if saved != (config.shard_of(peer_id), default):

@@ -55,7 +55,9 @@ def keep(data: Path, build: str, floor_bytes: int) -> None:
 
     `floor_bytes` is the disk space that must remain free for the peer to accept tasks.
     """
-    copy, partial, writer = data / DIRECTORY_NAME, data / _PARTIAL_NAME, find_writer(data)
+    copy = data / DIRECTORY_NAME
+    partial = data / _PARTIAL_NAME
+    writer = find_writer(data)
     if writer == build or find_writer(copy) == build:  # A return to the copy's build must not destroy that copy.
         return
     if _read_identity(copy) == _read_identity(data):
@@ -80,7 +82,8 @@ def keep(data: Path, build: str, floor_bytes: int) -> None:
 
 def discard(data: Path) -> None:
     """Delete the copy, and what remains of an incomplete one."""
-    copy, partial = data / DIRECTORY_NAME, data / _PARTIAL_NAME
+    copy = data / DIRECTORY_NAME
+    partial = data / _PARTIAL_NAME
     with suppress(FileNotFoundError):
         shutil.rmtree(partial)
     if (copy / identity.NAME).exists():
@@ -92,7 +95,8 @@ def discard(data: Path) -> None:
 @contextmanager
 def put_back(data: Path) -> Iterator[None]:
     """Replace the peer's data with the copy. No peer can start until the block has succeeded. Raises RollbackError."""
-    copy, replaced = data / DIRECTORY_NAME, _list_data(data)
+    copy = data / DIRECTORY_NAME
+    replaced = _list_data(data)
     if missing_bytes := _find_shortage(copy, replaced, 0):
         raise RollbackError(f"the rollback needs {missing_bytes // MIB + 1:,} MiB more free disk space in {data}")
     write_file(data / _MARKER_NAME, b"")

@@ -123,7 +123,8 @@ def _validation_problem(message: str, request_type: type[msgspec.Struct]) -> Pro
     found = _ERROR_LOCATION.match(message)
     assert found is not None  # Every part of the pattern is optional.
     # The name of an unknown field can imitate a location, and some of the patterns below take quadratic time.
-    detail, path = found["detail"], (found["path"] or "").removeprefix(".")[:1000]
+    detail = found["detail"]
+    path = (found["path"] or "").removeprefix(".")[:1000]
     prefix = f"{path}." if path else ""
     if unknown := re.fullmatch(r"Object contains unknown field `(.*)`", detail, re.DOTALL):
         name = unknown[1][:100]

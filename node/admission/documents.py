@@ -202,7 +202,8 @@ class DecoderProcess:
             raise ChildProcessError("the decoder process has stopped, possibly for lack of memory") from None
 
     def stop(self) -> None:
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None:
             with contextlib.suppress(OSError), process:
                 process.kill()

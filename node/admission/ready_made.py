@@ -120,7 +120,8 @@ def _check_setting(field: str, value: Any, kind: Any) -> None:
     try:
         msgspec.json.decode(encoded, type=kind)
     except msgspec.ValidationError as error:
-        shown, problem = encoded[:40].decode(errors="replace"), str(error)
+        shown = encoded[:40].decode(errors="replace")
+        problem = str(error)
         raise invalid_field(field, f"invalid value {shown}: {problem[0].lower()}{problem[1:]}") from None
 
 

@@ -175,7 +175,8 @@ def build_task(
     """Check the caller's permission and build the task with the given ID and idempotency key."""
     _check_workflow_options(request, context.defaults)
     config = None if request.config is None else require_config(request, context.configs)
-    has_existing, has_key = not refs.keys() >= set(request.after), request.unique_key is not None
+    has_existing = not refs.keys() >= set(request.after)
+    has_key = request.unique_key is not None
     try:
         context.caller.check_submission(request.namespace, existing_dependencies=has_existing, unique_key=has_key)
     except AccessDeniedError as denial:
@@ -437,7 +438,8 @@ def _resolve_result_refs(value: Any, field: str, after: Mapping[str, TaskId]) ->
         return value
     if RESULT not in value:
         return {name: _resolve_result_refs(item, f"{field}.{name}", after) for name, item in value.items()}
-    name, path = value[RESULT], value.get("path", "")
+    name = value[RESULT]
+    path = value.get("path", "")
     if not isinstance(name, str):
         detail = "`$result` must be a string that identifies a task by its ID or its `ref` name"
         raise invalid_field(f"{field}.{RESULT}", detail)

@@ -116,7 +116,9 @@ def load_bundle(files: TlsConfig, cluster: str, expected: CertificateIdentity) -
 
 def _check_bundle(bundle: CertificateBundle, cluster: str, expected: CertificateIdentity) -> Iterator[Finding]:
     """Check the key, issuer, validity period, identity and key usage."""
-    leaf, roots, now = bundle.chain[0], bundle.roots, now_utc()
+    leaf = bundle.chain[0]
+    roots = bundle.roots
+    now = now_utc()
     if leaf.public_key() != bundle.key.public_key():
         yield "tls.key", "the private key does not match `cert`", "use the key that was issued with the certificate"
     if not any(_is_issuer(issuer, leaf) for issuer in [*bundle.ca, *bundle.chain[1:]]):
@@ -141,7 +143,8 @@ def _check_bundle(bundle: CertificateBundle, cluster: str, expected: Certificate
 
 def describe_invalid_period(certificate: x509.Certificate, now: datetime) -> str:
     """Return the predicate of a sentence that says why a certificate is not valid at `now`, or "" if it is valid."""
-    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    start = certificate.not_valid_before_utc
+    end = certificate.not_valid_after_utc
     if start <= now < end:
         return ""
     return (

@@ -43,7 +43,8 @@ def check_files(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem
         except certificate.InvalidTlsFilesError as error:
             errors += error.findings
     if config.tokens is not None:
-        file, create = config.tokens.file, "run `quorate tokens create CLUSTER_FILE NAME`"
+        file = config.tokens.file
+        create = "run `quorate tokens create CLUSTER_FILE NAME`"
         warnings += _warn_file_mode("tokens.file", file)
         if not os.path.exists(file) and config.peer(peer_id).socket_path is None:  # A socket needs no token.
             warnings.append(("tokens.file", f"{file} does not exist, so no token is valid", create))
@@ -68,8 +69,11 @@ def _warn_file_mode(key: str, path: Path) -> Iterator[Finding]:
 
 
 def _check_data_directory(config: ClusterConfig, peer_id: str) -> Iterator[Finding]:
-    peer, fix = config.peer(peer_id), "create the directory and make it writable for the user that runs the peer"
-    key, directory, existing = f"peers[{config.peers.index(peer)}].data", peer.data, find_existing_ancestor(peer.data)
+    peer = config.peer(peer_id)
+    fix = "create the directory and make it writable for the user that runs the peer"
+    key = f"peers[{config.peers.index(peer)}].data"
+    directory = peer.data
+    existing = find_existing_ancestor(peer.data)
     if existing != directory:
         if not os.path.isdir(existing) or not os.access(existing, os.W_OK | os.X_OK):
             yield key, f"{directory} does not exist and cannot be created in {existing}", fix

@@ -55,7 +55,8 @@ def validate(config: ClusterConfig, peer_id: str | None = None) -> ClusterConfig
     problems, warnings = validation.check_config(config)
     if peer_id is not None:
         file_problems, file_warnings = files.check_files(config, peer_id)
-        problems, warnings = [*problems, *file_problems], [*warnings, *file_warnings]
+        problems = [*problems, *file_problems]
+        warnings = [*warnings, *file_warnings]
     if problems:
         raise ConfigError(_sort_by_line(problems))
     return structs.replace(config, warnings=tuple(_sort_by_line(warnings)))

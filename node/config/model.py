@@ -249,7 +249,8 @@ class HandlerBreakerConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     @property
     def rule(self) -> BreakerRule | None:
         """The breaker's policy, or None if it is disabled."""
-        window_ms, open_ms = round(self.window_s * 1000), round(self.open_s * 1000)
+        window_ms = round(self.window_s * 1000)
+        open_ms = round(self.open_s * 1000)
         return BreakerRule(self.failures, self.percent, window_ms, open_ms, self.probes) if self.enabled else None
 
 

@@ -128,7 +128,8 @@ def _check_scheduling(config: ClusterConfig) -> Iterator[Finding]:
 
 
 def _check_limits(config: ClusterConfig) -> Iterator[Finding]:
-    limits, timeouts = asdict(config.limits), config.effective_timeouts
+    limits = asdict(config.limits)
+    timeouts = config.effective_timeouts
     for part, total, harm in (
         ("request_tasks", "live_tasks", "one request could exceed the limit on unfinished tasks"),
         ("connections_per_address", "connections", "the per-address connection limit exceeds the total limit"),

@@ -42,7 +42,8 @@ class BlobDirectory:
     """Implements `BlobFiles`. A write fails if it would leave less than `floor_bytes` free on the disk."""
 
     def __init__(self, path: Path, floor_bytes: int = 0) -> None:
-        self.path, self._inbox = path, path / INBOX_NAME
+        self.path = path
+        self._inbox = path / INBOX_NAME
         self._damaged = path / DAMAGED_NAME
         self.floor_bytes = floor_bytes
 
@@ -191,13 +192,16 @@ class AttemptFiles:
     __slots__ = ("_directory", "_has_written", "_task")
 
     def __init__(self, directory: BlobDirectory, task: str) -> None:
-        self._directory, self._task, self._has_written = directory, task, False
+        self._directory = directory
+        self._task = task
+        self._has_written = False
 
     def read(self, blob: BlobId, offset: int = 0, size: int = -1) -> bytes:
         return self._directory.read(blob, offset, size)
 
     def write(self, namespace: str, data: bytes) -> BlobId:
-        blob, self._has_written = self._directory.write(namespace, data), True
+        blob = self._directory.write(namespace, data)
+        self._has_written = True
         with open(self._directory.path / INBOX_NAME / (self._task + WRITTEN_SUFFIX), "a", opener=open_private) as file:
             file.write(blob + "\n")
         return blob
@@ -254,7 +258,8 @@ class ThreadedBlobs:
 
     def __init__(self, files: BlobDirectory, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
         self.files = files
-        self._loop, self._wake = loop, wake
+        self._loop = loop
+        self._wake = wake
         self._threads = ThreadPoolExecutor(THREADS, "quorate-blobs")
         self._is_closed = False
 

@@ -246,14 +246,16 @@ class DirectoryDisk(LockedDirectory):
 
     def _on_eventfd(self) -> None:
         assert self._kernel is not None
-        name, self._kernel_file = self._kernel_file, ""
+        name = self._kernel_file
+        self._kernel_file = ""
         if code := self._kernel.result():
             self._fail(self._writer.wrap_error(OSError(code, os.strerror(code)), "flushing", name))
         else:
             self._complete_flush()
 
     def _complete_flush(self) -> None:
-        ticket, self._ticket = self._ticket, None
+        ticket = self._ticket
+        self._ticket = None
         if ticket is not None and not self._closed:
             self._on_flushed(ticket)
 

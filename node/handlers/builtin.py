@@ -93,7 +93,8 @@ def run_command(command: str) -> dict[str, Any]:
             with suppress(ProcessLookupError):  # The group may still contain processes that the command has left.
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
-        stdout, stderr = _read_tail(out), _read_tail(err)
+        stdout = _read_tail(out)
+        stderr = _read_tail(err)
     if code != 0:
         raise ShellCommandError(code, stderr)
     return {"code": code, "stdout": stdout, "stderr": stderr}

@@ -198,7 +198,8 @@ def _validate_path(parts: SplitResult) -> str:
         raw = unquote_to_bytes(decoded)
         if _AMBIGUOUS_BYTES.search(raw):
             raise ValueError(f"url: the path {path!r} must not encode control characters or use nonstandard escapes")
-        previous, decoded = decoded, unicodedata.normalize("NFKC", raw.decode("utf-8", "ignore"))
+        previous = decoded
+        decoded = unicodedata.normalize("NFKC", raw.decode("utf-8", "ignore"))
         if _DOT_SEGMENT.search(decoded):
             raise ValueError(f"url: the path {path!r} must not contain `.` or `..` segments, in any encoding")
         if decoded == previous:

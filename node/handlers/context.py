@@ -223,16 +223,23 @@ class Context:
             checkpoints=(),
             has_recorded_arguments=True,
         )
-        step.call_id, step.handler, step.attempt = call_id, handler, number
-        step.origin, step.workflow, step._log, step._results = self, None, None, None
-        step.notifier, step.calls_in_pools = self.notifier.create_sibling(), {}
+        step.call_id = call_id
+        step.handler = handler
+        step.attempt = number
+        step.origin = self
+        step.workflow = None
+        step._log = None
+        step._results = None
+        step.notifier = self.notifier.create_sibling()
+        step.calls_in_pools = {}
         step.cancelled = self.cancelled.create_sibling(step.notifier)
         step.lost = self.lost.create_sibling(step.notifier)
         return step
 
     def start_clock(self) -> None:
         """Begin to count the timeout of an inline step. For internal use."""
-        self.started_at, self._deadline = self._clock.monotonic(), None
+        self.started_at = self._clock.monotonic()
+        self._deadline = None
 
     @property
     def failure(self) -> TaskError | None:
@@ -253,7 +260,8 @@ class Context:
     def trace(self, traceparent: str) -> None:
         if traceparent and not re.fullmatch(TRACEPARENT_PATTERN, traceparent):
             raise ValueError(f"trace: got {traceparent!r:.100}, expected a W3C traceparent")
-        self.assignment, self._log = msgspec.structs.replace(self.assignment, trace=traceparent), None
+        self.assignment = msgspec.structs.replace(self.assignment, trace=traceparent)
+        self._log = None
         if self._buffer is not None:
             self._buffer.trace = traceparent
 
@@ -328,7 +336,8 @@ class Context:
 
     def cluster_time_ms(self) -> int:
         """Internal form of `now`, in Unix milliseconds. It also advances in the body of a workflow."""
-        clock, offset_ms = self.peer_clock, self.assignment.clock_offset_ms
+        clock = self.peer_clock
+        offset_ms = self.assignment.clock_offset_ms
         return clock.wall_ms() if offset_ms is None else offset_ms + int(clock.monotonic() * 1000)
 
     @property

@@ -47,12 +47,14 @@ def find_members(roots: Collection[str], new: Iterable[str] = ()) -> list[Any]:
 def _find_imported(roots: set[str], wanted: set[str], modules: dict[str, ModuleType]) -> set[str]:
     """Return those of the wanted modules that the roots import, directly or through other modules."""
     own_packages = set(map(_package_of, roots | wanted))
-    reached, pending = set(roots), list(roots)
+    reached = set(roots)
+    pending = list(roots)
     while pending and not wanted <= reached:
         name = pending.pop()
         scope = _scope_of(modules[name])
         imported = set(list_declaring_imports(scope))
-        file, package = scope.get("__file__") or "", _package_of(name)
+        file = scope.get("__file__") or ""
+        package = _package_of(name)
         is_library = package == "quorate" or package in sys.stdlib_module_names or "-packages" in file
         if file.endswith(".py") and (package in own_packages or not is_library):
             imported |= _read_imports(file, scope.get("__package__") or "")

@@ -194,7 +194,10 @@ class EffectBuffer:
 
     def take_tasks(self) -> list[NewTask]:
         """Remove and return the tasks, which a workflow submits before its attempt ends."""
-        tasks, self.tasks, self._task_ids, self.size_bytes = self.tasks, [], {}, 0
+        tasks = self.tasks
+        self.tasks = []
+        self._task_ids = {}
+        self.size_bytes = 0
         return tasks
 
     def _encode_request(self, request: dict[str, Any]) -> bytes:
@@ -285,14 +288,14 @@ class EffectBuffer:
         self.effects.append(effect)
 
     def _reserve_task(self, size: int) -> None:
-        subject, max_count, max_bytes = "one attempt", STAGED_TASKS_MAX, STAGED_TASKS_MAX_BYTES
+        subject = "one attempt"
+        max_count = STAGED_TASKS_MAX
+        max_bytes = STAGED_TASKS_MAX_BYTES
         advice = "submit a task for each part of the work, and let it submit the tasks of that part"
         if not self.allows_batches:
-            subject, max_count, max_bytes = (
-                "a step, or a task that may run without a quorum,",
-                ATOMIC_MAX,
-                ATOMIC_MAX_BYTES,
-            )
+            subject = "a step, or a task that may run without a quorum,"
+            max_count = ATOMIC_MAX
+            max_bytes = ATOMIC_MAX_BYTES
             advice = "submit them from an ordinary task"
         if len(self.tasks) >= max_count:
             raise self._exceed("tasks", f"{subject} can submit at most {max_count:,} tasks; {advice}")
@@ -336,7 +339,8 @@ class EffectBuffer:
             )
             # A signal with start is not part of the workflow's work: its receiver serves other senders too.
             if task_id is not None and request.signal is None:
-                queue, priority = self.attempt.queue, self.attempt.task_priority
+                queue = self.attempt.queue
+                priority = self.attempt.task_priority
                 submitter = msgspec.structs.replace(submitter, default_queue=queue, inherited_priority=priority)
             return admit_task(request, "", submitter, self._task_ids, next_id)
         except ProblemError as problem:
@@ -418,7 +422,8 @@ def verify_child_effects(
             if task.principal != attempt.principal:
                 found = f"got {task.principal!r}, expected {attempt.principal!r}"
                 return f"principal: a task submitted by a handler must keep the submitting task's principal: {found}"
-            has_existing, has_key = not staged.issuperset(task.after), unique_key_of(task) is not None
+            has_existing = not staged.issuperset(task.after)
+            has_key = unique_key_of(task) is not None
             if (task.namespace, has_existing, has_key) not in checked:
                 caller.check_submission(task.namespace, existing_dependencies=has_existing, unique_key=has_key)
                 checked.add((task.namespace, has_existing, has_key))
@@ -479,5 +484,6 @@ def build_barrier_arrival(namespace: str, name: str, **fields: object) -> Staged
             "a handler cannot use a double barrier, which each party must enter and later leave, because a handler's "
             "arrival is committed only after it returns; choose another `style`",
         )
-    timeout_ms, retention_ms = round(body.timeout * 1000), round(body.retention * 1000)
+    timeout_ms = round(body.timeout * 1000)
+    retention_ms = round(body.retention * 1000)
     return StagedArrival(namespace, name, body.party, body.parties, timeout_ms, body.on_death, body.style, retention_ms)

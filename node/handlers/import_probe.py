@@ -49,7 +49,8 @@ def probe_imports(modules: Sequence[str], directory: Path) -> ImportResults:
 def main() -> None:
     """Run in the child process, and report each module, the obstacle to forks and each unloaded module on a line."""
     _, _, path, *modules = sys.argv
-    registry, is_complete = HandlerRegistry(()), True
+    registry = HandlerRegistry(())
+    is_complete = True
     with Path(path).open("w", buffering=1, encoding="ascii") as report:
         guard = ForkGuard() if supports_forks() else None
         for module in modules:

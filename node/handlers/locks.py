@@ -160,8 +160,10 @@ class AttemptLock:
 
     def _acquire(self, abandoned: threading.Event) -> HeldLock:
         command = msgspec.structs.replace(self._command, key=f"{next(_request_numbers)}")
-        context, subject = self._context, f"{command.kind} {command.names[0]!r}"
-        request, fences = 0, list[str]()
+        context = self._context
+        subject = f"{command.kind} {command.names[0]!r}"
+        request = 0
+        fences = list[str]()
         while not fences:
             if reason := context.find_stop_reason() or ("cancelled" if abandoned.is_set() else ""):
                 # An error can be ignored, because the cluster drops the waiter when the attempt ends.

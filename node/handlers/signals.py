@@ -175,5 +175,6 @@ class LeaseSignal(CancellationSignal):
     def set(self, reason: str) -> None:
         with self._notifier.lock:
             if not self._is_notified:
-                self._reason, self._is_notified = reason, True
+                self._reason = reason
+                self._is_notified = True
                 self._notifier.notify()

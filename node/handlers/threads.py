@@ -90,7 +90,8 @@ def _track_call(calls: dict[Future[Any], bool], future: Future[Any]) -> None:
 
 @functools.cache
 def track_handler_threads() -> None:
-    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+    start = threading.Thread.start
+    submit = ThreadPoolExecutor.submit
 
     def start_and_track(thread: threading.Thread) -> None:
         # A pool's thread may later work for other callers, so each call is tracked instead.

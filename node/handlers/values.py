@@ -79,7 +79,8 @@ class ValueStore:
 
     def attach(self, files: ValueFiles, call_peer: Callable[[RpcRequest], RpcResponse]) -> None:
         """Serve the next attempt of a cached workflow."""
-        self.files, self.call_peer = files, call_peer
+        self.files = files
+        self.call_peer = call_peer
 
     def release(self) -> None:
         """Free the memory of the blob that was read last."""

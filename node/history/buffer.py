@@ -55,7 +55,8 @@ def chunk_spans(spans: Sequence[tuple[int, int]], size: int) -> Iterator[list[tu
             start = last + 1
             if not remaining:
                 yield chunk
-                chunk, remaining = [], size
+                chunk = []
+                remaining = size
     if chunk:
         yield chunk
 

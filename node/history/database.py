@@ -291,7 +291,8 @@ def _is_backward_compatible(connection: sqlite3.Connection, stored: int) -> bool
 
 def _migrate(connection: sqlite3.Connection, path: Path) -> None:
     """Apply the pending migrations and backfills, and request a new backfill for those of newer releases."""
-    stored, current = _query_int(connection, "PRAGMA user_version"), current_format()
+    stored = _query_int(connection, "PRAGMA user_version")
+    current = current_format()
     if stored == current == 1:
         return
     outdated = [row[0] for row in connection.execute("SELECT format FROM migration WHERE needs_backfill")]

@@ -88,8 +88,10 @@ def _build_selection(
     task_filter: TaskFilter, window: SeqRange, floor: RetentionFloor
 ) -> tuple[str, tuple[SqlValue, ...]]:
     """Return the `FROM` and `WHERE` clauses for a filter, and their parameters."""
-    index, labels = _choose_index(task_filter), task_filter.labels
-    source, conditions = f"ended INDEXED BY {index}", list(_conditions(task_filter, window, floor))
+    index = _choose_index(task_filter)
+    labels = task_filter.labels
+    source = f"ended INDEXED BY {index}"
+    conditions = list(_conditions(task_filter, window, floor))
     if labels and index == "ended_by_seq":
         # CROSS JOIN makes SQLite walk the first label's tasks in order, so that it can stop when the page is full.
         source = f"label CROSS JOIN {source} USING (seq)"
@@ -120,7 +122,8 @@ def _choose_index(task_filter: TaskFilter) -> str:
 
 
 def _build_failure_condition(task_filter: TaskFilter) -> tuple[str, tuple[SqlValue, ...]]:
-    condition, group = "failure_group <> ''", task_filter.failure_group
+    condition = "failure_group <> ''"
+    group = task_filter.failure_group
     if group is not None and task_filter.includes_skipped:
         condition += f" AND (failure_group = ? OR error = '{DEPENDENCY_ERROR}')"
     elif group is not None:
@@ -364,15 +367,18 @@ class HistoryReader:
     def salvage(self) -> Iterator[list[HistoryRow]]:
         """Yield the intact rows of a damaged database in batches. Some rows next to an unreadable page are skipped."""
         for sql in _SALVAGE.values():
-            after_end, leap = 0, 1
+            after_end = 0
+            leap = 1
             while after_end < MAX_END_SEQ:
                 rows, scanned_to = self._salvage_batch(sql, after_end)
                 if rows:
                     yield rows
                 if scanned_to > after_end:
-                    after_end, leap = scanned_to, 1
+                    after_end = scanned_to
+                    leap = 1
                 else:  # A page is unreadable, and nothing tells how many rows it has.
-                    after_end, leap = after_end + leap, leap + 1 + leap // 8
+                    after_end = after_end + leap
+                    leap = leap + 1 + leap // 8
 
     def _salvage_batch(self, sql: str, after_end: int) -> tuple[list[HistoryRow], int]:
         """Return the next intact rows, and the `end_seq` up to which the table could be read."""
@@ -384,7 +390,8 @@ class HistoryReader:
                 with suppress(CorruptHistoryError):
                     if (row := self._decode(decode_row, checksum, record or b"")).end_seq == end_seq > after_end:
                         rows.append(row)
-                        after_end, size_bytes = end_seq, size_bytes + len(record)
+                        after_end = end_seq
+                        size_bytes = size_bytes + len(record)
                 if size_bytes >= SCAN_BYTES:
                     return rows, after_end
             return rows, MAX_END_SEQ

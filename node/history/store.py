@@ -324,7 +324,8 @@ class SqliteHistory:
         """Count the finished tasks that `list_ended` would list. Call this in a thread. Raises HistoryError."""
         task_filter, floor, last_end_seq = query
         if query.needs_records:
-            count, window = 0, SeqRange()
+            count = 0
+            window = SeqRange()
             while rows := self.list_ended(task_filter, window, BATCH_ROWS, floor):
                 count += sum(row.end_seq <= last_end_seq for row in rows)
                 window = window.after(rows[-1].seq)
@@ -355,7 +356,9 @@ class SqliteHistory:
 
     def shrink(self, floor: RetentionFloor) -> None:
         """Delete all expired rows and shrink the files, in small batches whenever no other writes are pending."""
-        self._floor, self._is_prune_due, self._are_ages_unchecked = floor, True, True
+        self._floor = floor
+        self._is_prune_due = True
+        self._are_ages_unchecked = True
         self._schedule_write(PRUNE_PAUSE_S)
 
     async def erase(self, floor: RetentionFloor) -> None:
@@ -443,7 +446,8 @@ class SqliteHistory:
                 batch.spans.append((first_end, max(first_end, row.end_seq)))
                 batch.size_bytes += size_bytes
                 self._backlog_bytes += size_bytes
-                start, size_bytes = stop, 0
+                start = stop
+                size_bytes = 0
         self._schedule_write(BATCH_WAIT_S)
 
     def _open_batch(self) -> HistoryBatch:
@@ -465,7 +469,8 @@ class SqliteHistory:
             self._timer = None
         if self._pending or self._is_prune_due:
             self._in_flight = self._pending.popleft() if self._pending else HistoryBatch([], [], 0, is_idle=True)
-            self._in_flight.prune, self._in_flight.checks_ages = self._floor, self._are_ages_unchecked
+            self._in_flight.prune = self._floor
+            self._in_flight.checks_ages = self._are_ages_unchecked
             self._are_ages_unchecked = False
             self._work.put(self._in_flight)
 

@@ -184,16 +184,21 @@ class HistoryWriter:
     def _prune(self, floor: RetentionFloor, batch: HistoryBatch) -> bool:
         """Delete some of the expired rows. Return whether there were any."""
         self._find_unpruned(floor, checks_ages=batch.checks_ages)
-        rows_left, bytes_left = PRUNE_BATCH_ROWS + len(batch.rows), PRUNE_BATCH_BYTES + batch.size_bytes
+        rows_left = PRUNE_BATCH_ROWS + len(batch.rows)
+        bytes_left = PRUNE_BATCH_BYTES + batch.size_bytes
         has_pruned = False
         while self._unpruned and rows_left > 0 and bytes_left > 0:
             table, share = next(iter(self._unpruned))
-            floor_seq, floor_age, last_seq = floor.end_seqs.get(share, 0), floor.age_of(share[0]), 0
+            floor_seq = floor.end_seqs.get(share, 0)
+            floor_age = floor.age_of(share[0])
+            last_seq = 0
             with closing(self._connection.execute(_OLDEST.format(table), (*share, rows_left))) as oldest:
                 for end_seq, ended_age, size_bytes in oldest:
                     if bytes_left <= 0 or (end_seq > floor_seq and ended_age > floor_age):
                         break
-                    last_seq, rows_left, bytes_left = end_seq, rows_left - 1, bytes_left - size_bytes
+                    last_seq = end_seq
+                    rows_left = rows_left - 1
+                    bytes_left = bytes_left - size_bytes
             if last_seq:
                 self._connection.execute(_PRUNE.format(table), (*share, last_seq))
                 has_pruned = True
@@ -262,7 +267,8 @@ class HistoryWriter:
 def _to_columns(row: Task) -> tuple[int | str | bytes, ...]:
     """Return the values of a row, in the order of the columns in `_INSERT`."""
     record = pack(row)
-    options, lineage = row.options, row.lineage
+    options = row.options
+    lineage = row.lineage
     return (
         row.end_seq,
         row.id,

@@ -32,7 +32,8 @@ def authorize_address(request: HttpRequest) -> None:
 
 def resolve_address(service: HttpService, request: HttpRequest) -> None:
     """Set the task ID of a request from the local replica, or raise `ProblemError` if no task has its address."""
-    address, replica = request.address, service.peer.replica
+    address = request.address
+    replica = service.peer.replica
     assert address is not None
     task_id = address.id
     if key := address_key(request):

@@ -73,7 +73,9 @@ class BlobGateway:
         def write(chunks: list[bytes]) -> None:
             open_file().write(b"".join(chunks))
 
-        chunks, size_bytes, written_bytes = list[bytes](), 0, 0
+        chunks = list[bytes]()
+        size_bytes = 0
+        written_bytes = 0
         step: asyncio.Future[object] = self._start(tuple)
         try:
             async for chunk in request.stream_body():
@@ -84,7 +86,8 @@ class BlobGateway:
                 if size_bytes - written_bytes >= CHUNK_BYTES:
                     await _finish(step)  # The previous chunk was written while this one arrived.
                     step = self._start(partial(write, chunks))
-                    chunks, written_bytes = [], size_bytes
+                    chunks = []
+                    written_bytes = size_bytes
             if not size_bytes:
                 raise bad_request("the body is empty; send the content of the value")
             await _finish(step)
@@ -96,7 +99,8 @@ class BlobGateway:
 
     async def check_inbox(self, upload: BlobId) -> None:
         """Delete and reject an upload that stays unregistered, if it does not fit together with the others."""
-        machine, namespace = self._peer.machine, namespace_of(upload)
+        machine = self._peer.machine
+        namespace = namespace_of(upload)
         waiting = set(await self.run(self._peer.ports.blobs.files.list_inbox)) - machine.blobs.records.keys()
         own_bytes = sum(size_of(blob) for blob in waiting if namespace_of(blob) == namespace)
         for scope, size_bytes in ((namespace, own_bytes), ("", sum(map(size_of, waiting)))):

@@ -123,7 +123,8 @@ class MessageRequest(HttpRequest):
                 raise invalid_field("headers", f"this operation does not support {name[:64]!r} on a channel")
             if not value.isprintable():
                 raise invalid_field(name, "the value of the header contains a control character")
-        headers["Content-Type"], headers[LINKS_HEADER] = JSON, "link"
+        headers["Content-Type"] = JSON
+        headers[LINKS_HEADER] = "link"
         for name in ("Host", "Authorization"):
             if name in self.raw.headers:
                 headers[name] = self.raw.headers[name]
@@ -209,7 +210,8 @@ class Channel:
 
     async def serve(self) -> None:
         """Serve the channel until the client closes it, it has been idle for too long, or the server stops."""
-        pusher, code = asyncio.create_task(self._push_results()), WSCloseCode.GOING_AWAY
+        pusher = asyncio.create_task(self._push_results())
+        code = WSCloseCode.GOING_AWAY
         try:
             with self._service.waiters.on_stop(self._wakeup.expire):
                 await self._answer_requests()
@@ -226,7 +228,8 @@ class Channel:
         await self._socket.close(code=code, drain=False)
 
     async def _answer_requests(self) -> None:
-        connection, idle_s = self._connection, self._service.settings.limits.idle_s
+        connection = self._connection
+        idle_s = self._service.settings.limits.idle_s
         while not self._wakeup.has_expired:
             self._is_idle = True
             connection.mark_idle()
@@ -304,7 +307,8 @@ class Channel:
                 await time_slice.enter()
 
     def _build_result(self, task_id: TaskId) -> ChannelResult:
-        peer, caller = self._service.peer, identify(self._service.settings.principals, self._principal)
+        peer = self._service.peer
+        caller = identify(self._service.settings.principals, self._principal)
         task = self._find(task_id) if peer.replica.is_current() else None
         if task is None or not _is_final_success(task) or not caller.allows("read", task.namespace):
             return ChannelResult(task_id)

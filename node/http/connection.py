@@ -112,7 +112,8 @@ class HttpConnection(web.RequestHandler):
             self._head_bytes += len(data)
             # aiohttp limits each line, but not the headers as a whole. Empty lines may precede a request.
             received = self._head_tail + data if self._head_tail else data.lstrip(b"\r\n")
-            self._expects_head, self._head_tail = b"\r\n\r\n" not in received, received[-3:]
+            self._expects_head = b"\r\n\r\n" not in received
+            self._head_tail = received[-3:]
             if self._expects_head and self._head_bytes > self._limits.header_bytes:
                 self._close_with_problem(head_too_large(self._limits))
         super().data_received(data)
@@ -121,13 +122,16 @@ class HttpConnection(web.RequestHandler):
         """Record that a request's handler has started. Raise `ConnectionError` if the connection was closed first."""
         if self.transport is None:  # The client may have been told that the request was rejected.
             raise ConnectionResetError("the connection is closed")
-        self._request, self._body = request, request.content
+        self._request = request
+        self._body = request.content
         self._limiter.mark_busy(self.slot)
 
     def end_request(self) -> None:
         """Record that the handler has returned, so that the connection waits for the next request."""
         self._request = self.token_hash = self.forwarded_certificate = None
-        self._expects_head, self._head_bytes, self._head_tail = True, 0, b""
+        self._expects_head = True
+        self._head_bytes = 0
+        self._head_tail = b""
         self._limiter.mark_idle(self.slot)
 
     def mark_idle(self) -> None:

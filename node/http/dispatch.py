@@ -32,7 +32,8 @@ ALL_SHARD_PATHS: Final = ("/v1/cluster/revocations",)
 
 async def route_to_shard(service: HttpService, route: Route, request: HttpRequest) -> web.StreamResponse:
     """Handle an authenticated request in a sharded cluster."""
-    endpoint, shards = route.endpoint, service.shards
+    endpoint = route.endpoint
+    shards = service.shards
     if endpoint.public or endpoint.name in PEER_OPERATIONS:
         return await route.handler(service, request)
     if request.shard:

@@ -281,6 +281,7 @@ class RequestPermit:
     def release(self) -> None:
         self.control.requests -= 1
         self.control.body_bytes -= self._body_bytes
-        cleanups, self._cleanups = self._cleanups, None
+        cleanups = self._cleanups
+        self._cleanups = None
         for cleanup in cleanups or ():
             cleanup()

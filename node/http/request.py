@@ -274,7 +274,8 @@ class HttpRequest:
 
     def replace_body(self, body: bytes) -> None:
         self.permit.reserve_body(len(body))
-        self._body, self.is_body_replaced = body, True
+        self._body = body
+        self.is_body_replaced = True
 
     async def _read_body(self) -> bytes:
         content = self.raw.content

@@ -178,7 +178,8 @@ class HttpServer:
         self.sweeper = Housekeeper(loop, self._sweep, self._is_busy)
         self._swept_index = 0
         self._swept_at = loop.time()
-        peer, started_at = service.peer, service.peer.now()
+        peer = service.peer
+        started_at = service.peer.now()
         task_metrics = TaskMetrics(
             peer.id, service.monitor.statistics, lambda: peer.wall_ms() - round((peer.now() - started_at) * 1000)
         )
@@ -288,7 +289,9 @@ class HttpServer:
 
     async def _handle_message(self, raw: BaseRequest, data: str | bytes) -> tuple[ChannelResponse, Watch | None]:
         """Handle a request that has arrived on a channel. See `channel.Answer`."""
-        started, name, watch = self._loop.time(), UNMATCHED_OPERATION, None
+        started = self._loop.time()
+        name = UNMATCHED_OPERATION
+        watch = None
         try:
             message = decode_request(data, self._settings.limits)
             route, path, query = self._match(message.method, message.target)
@@ -353,7 +356,8 @@ class HttpServer:
         if principal != ANONYMOUS or not request.raw.can_read_body:
             request.connection.mark_established()
         permit = self._service.admission.admit_request(route.endpoint)
-        request.caller, request.permit = caller, permit
+        request.caller = caller
+        request.permit = permit
         status = INTERNAL_ERROR.status
         try:
             await permit.wait_for_turn()
@@ -407,7 +411,8 @@ class HttpServer:
         if not request.shard:
             return route.handler(self._service, request)
         if request.is_forwarded:
-            peer, shard = self._service.peer.id, request.shard[:64]
+            peer = self._service.peer.id
+            shard = request.shard[:64]
             raise wrong_shard(f"peer {peer} is not in shard {shard!r}, because its file has no shards")
         raise invalid_field(SHARD_HEADER, "this cluster has no shards; remove `--shard` or the header")
 

@@ -137,7 +137,8 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
 def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
     if not machine.workflows.is_workflow(task):
         return None
-    runtime, record = task.runtime or TaskRuntime(), machine.workflows.get(task.id)
+    runtime = task.runtime or TaskRuntime()
+    record = machine.workflows.get(task.id)
     info = WorkflowInfo(
         rollouts=runtime.variants.rollouts,
         published=render_published(task),
@@ -168,7 +169,9 @@ def _add_failure_handler(info: TaskInfo, task: Task) -> None:
     if call is None:
         return
     info.on_failure = HandlerCallInfo(call.handler, render_value(call.args))
-    info.phase, info.failure_result, info.failure_error = "main", None, None
+    info.phase = "main"
+    info.failure_result = None
+    info.failure_error = None
     if (runtime := task.runtime) is not None:
         info.phase = "failure" if runtime.failure_handler.is_active else "main"
         result = runtime.failure_handler.result
@@ -188,7 +191,8 @@ def describe_event(event: TaskEvent | TimelineEvent) -> dict[str, Any]:
     """
     text = str(event.detail)
     detail, _, data = text.partition(" ") if event.kind == "event" else (text, "", "")
-    payload, description = msgspec.Raw(data.encode()) if data else None, EVENT_DESCRIPTIONS.get(event.kind, "")
+    payload = msgspec.Raw(data.encode()) if data else None
+    description = EVENT_DESCRIPTIONS.get(event.kind, "")
     return {"peer": event.peer or None, "detail": detail, "data": payload, "description": description}
 
 

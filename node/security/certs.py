@@ -129,7 +129,8 @@ def _reissue_all(config: ClusterConfig, directory: Path, days: int | None) -> di
 
 def _choose_expiry(ca: Authority, days: int | None, default_days: int) -> datetime:
     """Return the end of a new certificate's validity. Only a default lifetime is shortened to that of the CA."""
-    now, ca_end = now_utc(), ca.certificate.not_valid_after_utc
+    now = now_utc()
+    ca_end = ca.certificate.not_valid_after_utc
     if now >= ca_end:
         problem = describe_invalid_period(ca.certificate, now)
         raise CertsError(f"the CA certificate {problem}; correct the clock or create a new CA")
@@ -154,7 +155,9 @@ def _installed_days(directory: Path) -> int:
 def describe_lifetime(path: Path) -> str:
     """Return a sentence about the validity of a newly issued certificate, whose CA is in the same directory."""
     issued, ca = (x509.load_pem_x509_certificate(each.read_bytes()) for each in (path, path.with_name("ca.pem")))
-    start, end, ca_end = issued.not_valid_before_utc, issued.not_valid_after_utc, ca.not_valid_after_utc
+    start = issued.not_valid_before_utc
+    end = issued.not_valid_after_utc
+    ca_end = ca.not_valid_after_utc
     limit = ", when their CA expires" if end == ca_end else f", and their CA until {format_time(ca_end)}"
     return f"The certificates are valid from {format_time(start)} until {format_time(end)}{limit}."
 
@@ -221,7 +224,8 @@ def fingerprint(authorities: bytes) -> str:
 def _issue_all(config: ClusterConfig, directory: Path, ca: Authority, expires_at: datetime) -> dict[Path, bytes]:
     files: dict[Path, bytes] = {}
     for peer in (*config.peers, None):
-        name, key = peer.id if peer else ADMIN, ec.generate_private_key(ec.SECP256R1())
+        name = peer.id if peer else ADMIN
+        key = ec.generate_private_key(ec.SECP256R1())
         if peer and name in ("ca", ADMIN):
             fix = "rename the peer or issue the certificates yourself"
             raise CertsError(f"peer ID {name!r} conflicts with a generated file name; {fix}")
@@ -261,7 +265,8 @@ def _prepare(subject: x509.Name, key: ec.EllipticCurvePublicKey, expires_at: dat
 
 
 def _create_ca(cluster: str, days: int) -> Authority:
-    name, key = _name(ca_common_name(cluster)), ec.generate_private_key(ec.SECP256R1())
+    name = _name(ca_common_name(cluster))
+    key = ec.generate_private_key(ec.SECP256R1())
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,

@@ -88,6 +88,8 @@ class SecureEntropy(random.SystemRandom):
     def getrandbits(self, k: int, /) -> int:
         size = (k + 7) // 8
         if self._offset + size > len(self._block):
-            self._block, self._offset = os.urandom(max(size, ENTROPY_BLOCK_BYTES)), 0
-        start, self._offset = self._offset, self._offset + size
+            self._block = os.urandom(max(size, ENTROPY_BLOCK_BYTES))
+            self._offset = 0
+        start = self._offset
+        self._offset = self._offset + size
         return int.from_bytes(self._block[start : self._offset]) >> (size * 8 - k)

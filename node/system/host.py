@@ -88,11 +88,13 @@ class HostUsage(msgspec.Struct, frozen=True):
 def detect_resources(root: Path = ROOT) -> HostResources:
     """Detect the available CPUs and memory using the cgroups in `proc` and `sys` under `root`."""
     quotas = filter(None, map(_cpu_quota, _list_cgroups(root, "cpu")))
-    memory_bytes, memory_cgroup = _physical_memory(), None
+    memory_bytes = _physical_memory()
+    memory_cgroup = None
     for cgroup in _list_cgroups(root, "memory"):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
             if (limit := _read_int(cgroup / name)) and limit < memory_bytes:
-                memory_bytes, memory_cgroup = limit, cgroup
+                memory_bytes = limit
+                memory_cgroup = cgroup
     return HostResources(min([float(_cpu_count()), *quotas]), memory_bytes, memory_cgroup)
 
 
@@ -172,12 +174,14 @@ def _list_cgroups(root: Path, controller: str) -> list[Path]:
     is_v1 = controller in own
     path = PurePosixPath(own.get(controller if is_v1 else "", "/"))
     # A container may have only its own part of the hierarchy mounted. `base` is the cgroup at the mount point.
-    base, mount = "/", f"/sys/fs/cgroup/{controller}" if is_v1 else "/sys/fs/cgroup"
+    base = "/"
+    mount = f"/sys/fs/cgroup/{controller}" if is_v1 else "/sys/fs/cgroup"
     for line in _read_text(root / "proc/self/mountinfo").splitlines():
         match line.split():
             case [_, _, _, source, target, *_, "-", kind, _, options] if path.is_relative_to(source):
                 if (kind == "cgroup" and controller in options.split(",")) if is_v1 else kind == "cgroup2":
-                    base, mount = source, target
+                    base = source
+                    mount = target
     parts = path.parts[len(PurePosixPath(base).parts) :]
     top = root / mount.lstrip("/")
     # The standard location also covers hosts whose mount table cannot be read or has several hierarchies.

@@ -145,7 +145,8 @@ def configure_worker_logging(settings: LogSettings) -> logging.Formatter:
     _worker_settings = settings
     if "structlog" in sys.modules:
         get_structured_logger("quorate.handler")
-    root, formatter = logging.getLogger(), LineFormatter(settings.format)
+    root = logging.getLogger()
+    formatter = LineFormatter(settings.format)
     if not root.handlers:
         root.addHandler(_handler(settings))
         if root.level == logging.WARNING:

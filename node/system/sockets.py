@@ -58,7 +58,9 @@ class Acceptor:
         may_accept: Callable[[socket.socket, int], bool] = lambda _listening, _accepted: True,
     ) -> None:
         self._batch_size = batch_size
-        self._on_accept, self._on_failure, self._may_accept = on_accept, on_failure, may_accept
+        self._on_accept = on_accept
+        self._on_failure = on_failure
+        self._may_accept = may_accept
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._socket_file: tuple[Path, os.stat_result] | None = None
@@ -114,7 +116,8 @@ class Acceptor:
 
     def close(self) -> None:
         if self._socket_file is not None:
-            (path, bound), self._socket_file = self._socket_file, None
+            (path, bound) = self._socket_file
+            self._socket_file = None
             with suppress(OSError):
                 if os.path.samestat(path.lstat(), bound):  # If ours was deleted, the path may be another peer's by now.
                     path.unlink()

@@ -97,7 +97,9 @@ def _resident_bytes() -> int:
 def _trim_forever(malloc_trim: Callable[[ctypes.c_size_t], int], threshold_bytes: int) -> None:
     size_bytes = 0
     while True:
-        started, previous_bytes, size_bytes = time.thread_time(), size_bytes, _resident_bytes()
+        started = time.thread_time()
+        previous_bytes = size_bytes
+        size_bytes = _resident_bytes()
         if size_bytes > threshold_bytes:
             malloc_trim(ctypes.c_size_t(0))
         interval_s = IDLE_TRIM_INTERVAL_S if size_bytes == previous_bytes else TRIM_INTERVAL_S

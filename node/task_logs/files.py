@@ -85,7 +85,8 @@ class LogWriter:
             if not self._paths:
                 self._resume()
             for whole in text.encode(errors="replace").split(b"\n"):
-                kept, cut_bytes = _clean(whole[: self._line_bytes]), max(0, len(whole) - self._line_bytes)
+                kept = _clean(whole[: self._line_bytes])
+                cut_bytes = max(0, len(whole) - self._line_bytes)
                 self._number += 1
                 line = LogLine(self._number, self._offset, at_ms, level, source, kept, cut_bytes)
                 self._offset = end_offset(line)

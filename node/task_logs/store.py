@@ -101,7 +101,8 @@ class TaskLogStore:
         self._reported[log] = size_bytes
 
     def _submit_reports(self) -> None:
-        reported, self._reported = self._reported, {}
+        reported = self._reported
+        self._reported = {}
         if not self._closed:
             self._thread.submit(self._update, reported)
 
@@ -161,7 +162,8 @@ class TaskLogStore:
             for entry in entries:
                 if (log := parse_file_name(entry.name)) is not None:
                     with contextlib.suppress(OSError):
-                        status, (modified, size) = entry.stat(), found.get(log, (0.0, 0))
+                        status = entry.stat()
+                        (modified, size) = found.get(log, (0.0, 0))
                         blocks = max(1, -(-status.st_size // BLOCK_BYTES))
                         found[log] = max(modified, status.st_mtime), size + blocks * BLOCK_BYTES
         self._update({log: found[log][1] for log in sorted(found, key=found.__getitem__)})

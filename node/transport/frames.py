@@ -54,7 +54,9 @@ class FrameReader:
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the frames that `data` completes. After a WireError, the caller must close the connection."""
-        buffer, frames, start = self._buffer, [], 0
+        buffer = self._buffer
+        frames = []
+        start = 0
         if buffer:
             buffer += data
         # Most reads contain only whole frames, which are taken from the data without a copy to the buffer.

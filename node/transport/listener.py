@@ -50,7 +50,8 @@ log = structlog.get_logger(__name__)
 
 def choose_evicted(pending: Mapping[T, str], address: str, peer_addresses: Container[str]) -> T | None:
     """Return the connection that must make room for one from `address`. `pending` has their addresses, oldest first."""
-    is_peer, capacity = address in peer_addresses, handshake_capacity(open_file_limit())
+    is_peer = address in peer_addresses
+    capacity = handshake_capacity(open_file_limit())
     same_kind = [connection for connection, other in pending.items() if (other in peer_addresses) == is_peer]
     same_address = [connection for connection in same_kind if pending[connection] == address]
     if len(same_address) >= (MAX_PER_PEER_ADDRESS if is_peer else MAX_PER_ADDRESS):
@@ -65,7 +66,9 @@ class PeerListener:
     def __init__(
         self, settings: TransportSettings, callbacks: TransportCallbacks, links: Mapping[PeerId, OutboundLink]
     ) -> None:
-        self.settings, self.callbacks, self.links = settings, callbacks, links
+        self.settings = settings
+        self.callbacks = callbacks
+        self.links = links
         self.pending: dict[InboundConnection, str] = {}
         """The address of each connection that has not completed the handshake, oldest first."""
         self.established: dict[PeerId, InboundConnection] = {}
@@ -81,7 +84,8 @@ class PeerListener:
 
     def record_rejection(self, address: str, code: str, detail: str) -> None:
         self.rejections[code] += 1
-        key, now = (address, code), asyncio.get_running_loop().time()
+        key = (address, code)
+        now = asyncio.get_running_loop().time()
         if key not in self._logged_at or now - self._logged_at[key] >= LOG_INTERVAL_S:
             self._logged_at[key] = now
             if len(self._logged_at) > MAX_LOGGED_REJECTIONS:
@@ -104,14 +108,19 @@ class InboundConnection(asyncio.Protocol):
     """An accepted connection. It starts its own setup, and updates the listener's record of it."""
 
     def __init__(self, listener: PeerListener, accepted: AcceptedSocket, address: str) -> None:
-        self._listener, self._accepted, self._address = listener, accepted, address
+        self._listener = listener
+        self._accepted = accepted
+        self._address = address
         self._transport: asyncio.Transport | None = None
-        self._handshake, self._frames = HandshakeReader(), FrameReader()
+        self._handshake = HandshakeReader()
+        self._frames = FrameReader()
         self._closed = False
         self._receipt_timer: asyncio.TimerHandle | None = None
         self._peer: PeerId | None = None
         """The remote peer, once its handshake has been accepted."""
-        loop, timeout_s, tls = asyncio.get_running_loop(), listener.settings.handshake_timeout_s, listener.settings.tls
+        loop = asyncio.get_running_loop()
+        timeout_s = listener.settings.handshake_timeout_s
+        tls = listener.settings.tls
         detail = f"the remote side sent no handshake within {timeout_s:g} s"
         self._deadline = loop.call_later(timeout_s, self.reject, "handshake_timeout", detail)
         self._setup = loop.create_task(accepted.connect(lambda: self, tls.raft_server if tls else None, timeout_s))
@@ -181,7 +190,8 @@ class InboundConnection(asyncio.Protocol):
             self._transport.abort()
 
     def _admit(self, hello: Hello) -> None:
-        listener, local = self._listener, self._listener.callbacks.hello()
+        listener = self._listener
+        local = self._listener.callbacks.hello()
         validate_hello(hello, local, None, self._certificate)
         if (reason := listener.callbacks.on_hello(hello, self._certificate)) is not None:
             self.reject("rejected", reason, encode_hello(HandshakeRejection(reason[:MAX_REASON_LENGTH], local.lineage)))
@@ -190,7 +200,8 @@ class InboundConnection(asyncio.Protocol):
             listener.established[hello.peer].close()
         self._deadline.cancel()
         listener.pending.pop(self, None)
-        self._peer, listener.established[hello.peer] = hello.peer, self
+        self._peer = hello.peer
+        listener.established[hello.peer] = self
         if hello.peer in listener.links:
             listener.links[hello.peer].skip_backoff()
         assert self._transport is not None

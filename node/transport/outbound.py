@@ -41,7 +41,9 @@ class OutboundLink:
     def __init__(
         self, settings: TransportSettings, callbacks: TransportCallbacks, peer: PeerId, addresses: Sequence[Address]
     ) -> None:
-        self._settings, self._callbacks, self.peer = settings, callbacks, peer
+        self._settings = settings
+        self._callbacks = callbacks
+        self.peer = peer
         self._addresses = deque(addresses)
         self._closed = False
         self._retry_now = asyncio.Event()
@@ -77,10 +79,12 @@ class OutboundLink:
         """
         if previous is not None:
             await asyncio.wait([previous])
-        loop, backoff_s = asyncio.get_running_loop(), MIN_BACKOFF_S
+        loop = asyncio.get_running_loop()
+        backoff_s = MIN_BACKOFF_S
         while not self._closed:
             self._retry_now.clear()
-            started, address = loop.time(), self._addresses[0]
+            started = loop.time()
+            address = self._addresses[0]
             try:
                 await self._run_connection(address)
             except (OSError, WireError) as error:  # Includes TimeoutError.
@@ -97,12 +101,14 @@ class OutboundLink:
 
     async def stop(self, timeout_s: float) -> None:
         """Drain queued frames for up to `timeout_s`, then close. Cancel `run` first."""
-        connection, self.connection = self.connection, None
+        connection = self.connection
+        self.connection = None
         if connection is not None:
             await connection.drain_and_close(timeout_s)
 
     async def _run_connection(self, address: Address) -> None:
-        connection, loop = OutboundConnection(self._settings, self._callbacks, self.peer), asyncio.get_running_loop()
+        connection = OutboundConnection(self._settings, self._callbacks, self.peer)
+        loop = asyncio.get_running_loop()
         context = None if self._settings.tls is None else self._settings.tls.raft_client()
         async with asyncio.timeout(self._settings.connect_timeout_s):
             await loop.create_connection(lambda: connection, address.host, address.port, ssl=context)
@@ -111,7 +117,8 @@ class OutboundLink:
             if self._closed:
                 connection.abort()
                 return
-            self.connection, self.remote_ip = connection, connection.remote_ip
+            self.connection = connection
+            self.remote_ip = connection.remote_ip
             self.rejection_reason = self._logged_error = ""
             log.info("transport.connected", peer=self.peer)
             self._callbacks.on_connected(self.peer)
@@ -139,7 +146,9 @@ class OutboundConnection(asyncio.Protocol):
     _transport: asyncio.Transport
 
     def __init__(self, settings: TransportSettings, callbacks: TransportCallbacks, peer: PeerId) -> None:
-        self._settings, self._callbacks, self._peer = settings, callbacks, peer
+        self._settings = settings
+        self._callbacks = callbacks
+        self._peer = peer
         self._loop = asyncio.get_running_loop()
         self._reader = HandshakeReader()
         self._timer: asyncio.TimerHandle | None = None

@@ -61,7 +61,8 @@ def decode_response(body: bytes | Raw, kind: type[T]) -> T:
 
 def _decode_parts(body: bytes | Raw, kind: Any) -> Any:
     """Decode a value that msgspec has rejected as a whole, or raise `ValidationError`."""
-    origin, arguments = get_origin(kind) or kind, get_args(kind)
+    origin = get_origin(kind) or kind
+    arguments = get_args(kind)
     if origin is Annotated:
         return decode_response(body, arguments[0])
     if origin is Literal:
@@ -85,7 +86,8 @@ def _decode_parts(body: bytes | Raw, kind: Any) -> Any:
 
 
 def _decode_struct(body: bytes | Raw, kind: type[msgspec.Struct]) -> msgspec.Struct:
-    given, values = msgspec.json.decode(body, type=dict[str, Raw]), {}
+    given = msgspec.json.decode(body, type=dict[str, Raw])
+    values = {}
     for field in _list_fields(kind):
         if field.encode_name in given:
             values[field.name] = decode_response(given[field.encode_name], field.type)
@@ -97,7 +99,8 @@ def _decode_struct(body: bytes | Raw, kind: type[msgspec.Struct]) -> msgspec.Str
 def _make_member(kind: type[StrEnum], value: str) -> StrEnum:
     """Return an instance of an enumeration that equals none of its members."""
     member = str.__new__(kind, value)
-    member._name_, member._value_ = value.upper(), value
+    member._name_ = value.upper()
+    member._value_ = value
     return member
 
 

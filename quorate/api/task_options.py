@@ -87,7 +87,8 @@ def render_options(info: TaskInfo, options: TaskOptions, throttle: Throttle | No
         info.prefer = dump_constraints(options.prefer)
     if options.unique_key:
         info.unique_key = options.unique_key
-        info.debounce, info.debounce_max = options.debounce_ms / 1000 or None, options.debounce_max_ms / 1000 or None
+        info.debounce = options.debounce_ms / 1000 or None
+        info.debounce_max = options.debounce_max_ms / 1000 or None
     if options.strategy:
         info.strategy = options.strategy
     if options.at_deadline != "nothing":
@@ -161,7 +162,8 @@ def _parse_constraint_field(field: str, requested: Mapping[str, Any]) -> tuple[C
 
 def _parse_debounce(request: TaskRequest) -> tuple[int, int]:
     """Return `debounce` and `debounce_max` in milliseconds."""
-    debounce, limit = request.debounce, request.debounce_max
+    debounce = request.debounce
+    limit = request.debounce_max
     if debounce is None or (limit is not None and to_delay_ms(limit) < to_delay_ms(debounce)):
         raise InvalidOptionError("debounce_max", f"got {limit:g} seconds; set `debounce` to at most that many seconds")
     if request.unique_key is None:

@@ -46,7 +46,8 @@ def find_root() -> Path:
 
 def load_pages() -> dict[str, str]:
     """Return the Markdown text of each page by its name, such as `guide/retries`."""
-    directory, pages = find_root() / "docs", {}
+    directory = find_root() / "docs"
+    pages = {}
     for path in sorted(directory.rglob("*.md")):
         name = path.relative_to(directory).with_suffix("").as_posix()
         text = SITE_ONLY.sub("", path.read_text("utf-8"))

@@ -61,7 +61,8 @@ class AsyncExchange:
         self._in_progress.discard(self)
         if self.response is not None:
             self.response.close()
-        transport, self.transport = self.transport, None
+        transport = self.transport
+        self.transport = None
         if transport is not None and (self.response is None or transport.is_closing()):
             _abort(transport)  # An orderly close would first send the rest of the request.
 
@@ -203,14 +204,16 @@ class AsyncPool:
             if isinstance(error, asyncio.CancelledError) and self._connector.is_aborted and not task.cancelling():
                 raise UnreachableError("the client is closed") from None
             raise
-        exchange.status, exchange.headers = response.status, response.headers
+        exchange.status = response.status
+        exchange.headers = response.headers
         if self._connector.is_aborted:
             exchange.close()
         return exchange
 
     def retire_connections(self, url: str) -> None:
         """Send no further request on the existing connections to the server of a URL."""
-        parsed, servers = URL(url, encoded=True), self._connector.servers
+        parsed = URL(url, encoded=True)
+        servers = self._connector.servers
         for protocol, server in list(servers.items()):
             if server == (parsed.raw_host, parsed.port):
                 servers[protocol] = None
@@ -250,7 +253,8 @@ class AsyncStream(asyncio.Protocol):
                 else:
                     url = urlsplit(endpoint)
                     context, default_port = (tls or True, 443) if url.scheme == "https" else (None, 80)
-                    host, port = url.hostname or "", url.port or default_port
+                    host = url.hostname or ""
+                    port = url.port or default_port
                     await self._loop.create_connection(lambda: self, host, port, ssl=context)
         except BaseException as error:
             self.close()
@@ -299,7 +303,8 @@ class AsyncStream(asyncio.Protocol):
             self._transport.pause_reading()
 
     def connection_lost(self, _error: Exception | None) -> None:
-        self._transport, self._is_closed = None, True
+        self._transport = None
+        self._is_closed = True
         self._open_streams.discard(self)
         self._arrived.set()
 

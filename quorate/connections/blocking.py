@@ -45,7 +45,8 @@ class Exchange:
     """
 
     def __init__(self) -> None:
-        self.deadline, self.thread = math.inf, 0
+        self.deadline = math.inf
+        self.thread = 0
         self._is_interrupted = self._is_sent = False
         self._response: urllib3.BaseHTTPResponse | None = None
         self._socket: socket.socket | None = None
@@ -105,8 +106,10 @@ class Exchange:
 
     def attach(self, connected: socket.socket) -> float:
         """Record the socket on which the request is about to be sent, and return the time that is left."""
-        self._file, self._socket = connected.makefile("rb", buffering=0), connected
-        timeout_s, self._is_sent = self._remaining_s(), True
+        self._file = connected.makefile("rb", buffering=0)
+        self._socket = connected
+        timeout_s = self._remaining_s()
+        self._is_sent = True
         return timeout_s
 
     def release(self) -> bool:
@@ -116,7 +119,8 @@ class Exchange:
 
     def interrupt(self) -> None:
         """Make the current and all later operations fail. Any thread may call this, but not during `close`."""
-        was_interrupted, self._is_interrupted = self._is_interrupted, True
+        was_interrupted = self._is_interrupted
+        self._is_interrupted = True
         if (connected := self._socket) is None or was_interrupted:
             return
         # `SSLSocket.shutdown` discards the TLS state first, so a concurrent write could be sent as plain text.
@@ -137,7 +141,9 @@ class Exchange:
 
     def close(self) -> None:
         """Close the connection, unless urllib3 has returned it to the pool at the end of the response."""
-        resources, self._response, self._socket = (self._response, self._file), None, None
+        resources = (self._response, self._file)
+        self._response = None
+        self._socket = None
         for resource in resources:
             if resource is not None:
                 resource.close()
@@ -159,7 +165,8 @@ class SocketStream(Exchange):
         connection: Any = pool.ConnectionCls(pool.host, pool.port, timeout=timeout_s, **pool.conn_kw)
         try:
             connection.connect()
-            self._socket, connection.sock = connection.sock, None
+            self._socket = connection.sock
+            connection.sock = None
         except (HTTPError, OSError, RecursionError) as error:  # See `send` for the last one.
             cause = _to_os_error(error) if isinstance(error, HTTPError) else error
             raise UnreachableError(getattr(cause, "strerror", None) or str(cause)) from error
@@ -169,7 +176,8 @@ class SocketStream(Exchange):
 
     def exchange(self, data: bytes) -> bytes:
         """Send `data`, and wait until some bytes have arrived. Raise `OSError` if the connection is closed."""
-        connected, unsent = self._require_socket(), memoryview(data)
+        connected = self._require_socket()
+        unsent = memoryview(data)
         try:
             while unsent:  # With TLS, `sendall` would allow the whole timeout for each record.
                 connected.settimeout(self._remaining_s())
@@ -194,7 +202,8 @@ class SocketStream(Exchange):
             return b""
 
     def close(self) -> None:
-        connected, self._socket = self._socket, None
+        connected = self._socket
+        self._socket = None
         if connected is not None:
             connected.close()
 
@@ -223,7 +232,8 @@ class _Connection(HTTPConnection):
         self._native_thread, self.timeout = threading.get_native_id(), self._exchange.attach(self.sock)
         self._unsent: list[bytes] = []
         super().request(method, url, body or None, *args, **kwargs)
-        parts, self._unsent = self._unsent, []
+        parts = self._unsent
+        self._unsent = []
         # A server may respond to a large request and disconnect without reading all of it.
         with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
             for part in parts if len(body) > READ_BYTES else [b"".join(parts)]:

@@ -27,7 +27,8 @@ def describe_validity(pem: bytes) -> str:
     from cryptography import x509  # Clients need this large package only after an error.
 
     certificate = x509.load_pem_x509_certificate(pem)
-    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    start = certificate.not_valid_before_utc
+    end = certificate.not_valid_after_utc
     return f"valid from {format_time(start)} until {format_time(end)}"
 
 
@@ -68,7 +69,8 @@ def explain_rejected_client(certificate_file: str) -> str:
 
 def _fetch_validity(server: tuple[str, int]) -> str:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     try:
         with (
             socket.create_connection(server, FETCH_TIMEOUT_S) as plain,

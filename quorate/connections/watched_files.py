@@ -23,7 +23,9 @@ class WatchedValue(ABC, Generic[T]):
     """The errors with which `load` rejects the files."""
 
     def __init__(self, paths: Sequence[Path], load: Callable[[], T], monotonic: Callable[[], float]) -> None:
-        self._paths, self._load, self._monotonic = paths, load, monotonic
+        self._paths = paths
+        self._load = load
+        self._monotonic = monotonic
         self._checked_at = monotonic()
         self._versions = self._failed_versions = list(map(_read_version, paths))
         self._value = load()
@@ -43,7 +45,8 @@ class WatchedValue(ABC, Generic[T]):
 
     def _reload(self, versions: list[tuple[int, ...]]) -> None:
         try:
-            self._value, self._versions = self._load(), versions
+            self._value = self._load()
+            self._versions = versions
             self._report_reload()
         except self.load_errors as error:
             # The next check tries again, because the cause may be temporary, such as a lack of file descriptors.

@@ -133,7 +133,8 @@ class SchemaBuilder:
             return index
         size_bytes = self._size_bytes + len(msgspec.msgpack.encode(node))
         if size_bytes <= SCHEMA_MAX_BYTES and all(len(name) <= TEXT_MAX for name in node.names):
-            self.nodes[index], self._size_bytes = node, size_bytes
+            self.nodes[index] = node
+            self._size_bytes = size_bytes
         return index
 
 
@@ -152,7 +153,8 @@ def find_change(original: Any, decoded: Any) -> ConversionError | None:
     original = unwrap_numpy(original)
     if type(original) is not type(decoded) and not (type(original) is int and type(decoded) is float):
         return ConversionError(f"a value of type {type(original).__name__} would arrive as {type(decoded).__name__}")
-    before, after = list_parts(original), list_parts(decoded)
+    before = list_parts(original)
+    after = list_parts(decoded)
     if before is None or after is None:
         if isinstance(original, datetime) and _fixed_offset(original) != _fixed_offset(decoded):
             return ConversionError("the datetime would lose its time zone and keep only the UTC offset")
@@ -179,7 +181,8 @@ def _is_same_value(first: Any, second: Any) -> bool:
         return True
     if type(first) is not type(second):
         return False
-    before, after = list_parts(first), list_parts(second)
+    before = list_parts(first)
+    after = list_parts(second)
     if before is not None and after is not None:
         return before.keys() == after.keys() and all(_is_same_value(part, after[key]) for key, part in before.items())
     if isinstance(first, Decimal | datetime):
@@ -228,7 +231,8 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
             if not (name.startswith("_") or name in related or isinstance(getattr(cls, name, None), cached_property))
         }
         # SQLAlchemy does not set these attributes in a table model that it loads.
-        extra, private = getattr(value, "__pydantic_extra__", None), getattr(value, "__pydantic_private__", None)
+        extra = getattr(value, "__pydantic_extra__", None)
+        private = getattr(value, "__pydantic_private__", None)
         return attributes | (extra or {}) | (private or {})
     if dataclasses.is_dataclass(cls):
         names = [field.name for field in dataclasses.fields(cls)]

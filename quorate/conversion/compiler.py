@@ -104,7 +104,8 @@ class Compiler:
         return UnionCodec([codec, _SCALARS[NoneType]]) if default is None and NoneType not in codec.unchanged else codec
 
     def _compile_generic(self, annotation: Any, scope: Scope, bindings: Bindings) -> Codec:
-        origin, args = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+        origin = typing.get_origin(annotation) or annotation
+        args = typing.get_args(annotation)
         if origin is typing.Annotated:
             return self._compile_annotated(annotation, scope, bindings)
         if origin is typing.Union or origin is types.UnionType:
@@ -160,7 +161,8 @@ class Compiler:
 
     def _compile_union(self, members: Sequence[Any], scope: Scope, bindings: Bindings) -> Codec:
         """Compile the supported members, so that `str | os.PathLike` still accepts strings."""
-        codecs, errors = [], []
+        codecs = []
+        errors = []
         for member in members:
             try:
                 if member is not msgspec.UnsetType:
@@ -183,7 +185,8 @@ class Compiler:
         return self._define((alias, codecs), lambda: self.compile(value, scope, inner))
 
     def _compile_class(self, cls: type, annotation: Any, scope: Scope, bindings: Bindings) -> Codec:
-        reader, args = find_reader(cls), typing.get_args(annotation)
+        reader = find_reader(cls)
+        args = typing.get_args(annotation)
         if reader is None and cls is not tuple and cls not in _COLLECTIONS and cls not in _MAPPINGS:
             return self._compile_scalar(cls)
         codecs = [self.compile(arg, scope, bindings) for arg in args if arg is not ...]

@@ -277,7 +277,8 @@ class RecordCodec(Codec):
         if find_change(data, repeated) is None:
             return
         for field in self._record.fields:
-            key, decode = field.key, field.codec.decode
+            key = field.key
+            decode = field.codec.decode
             if key in data and key in repeated and is_same_value(decode(data[key]), decode(repeated[key])):
                 repeated[key] = data[key]
         if change := find_change(data, repeated):
@@ -354,7 +355,8 @@ class RecordCodec(Codec):
         for field in self._record.fields:
             if field.name not in values:
                 continue
-            given, found = values[field.name], getattr(value, field.name, msgspec.UNSET)
+            given = values[field.name]
+            found = getattr(value, field.name, msgspec.UNSET)
             if found is given or (type(found) is type(given) and found == given):
                 continue
             with contextlib.suppress(ConversionError):

@@ -113,7 +113,8 @@ class Converter:
     @functools.cached_property
     def defaults(self) -> Mapping[str, Any]:
         """The JSON form of each parameter's default, if it has one."""
-        codecs, defaults = dict(self.codecs.positional) | dict(self.codecs.named), {}
+        codecs = dict(self.codecs.positional) | dict(self.codecs.named)
+        defaults = {}
         for name, parameter in self._signature.parameters.items():
             if parameter.default is not Parameter.empty:
                 with contextlib.suppress(ConversionError), restoring():
@@ -121,7 +122,8 @@ class Converter:
         return defaults
 
     def _compile(self, *, is_final: bool) -> Codecs:
-        compiler, scope = Compiler(), Scope(self._globals, self._locals, may_import=is_final)
+        compiler = Compiler()
+        scope = Scope(self._globals, self._locals, may_import=is_final)
         positional = []
         named: dict[str, Codec] = {}
         variadic: dict[object, Codec] = {}

@@ -64,7 +64,9 @@ def _list_fields(node: Node) -> dict[str, Node]:
 
 
 def _read_node(node: Node) -> RecordTraits:
-    fields, optional, generated = set(), set(), set()
+    fields = set()
+    optional = set()
+    generated = set()
     for name, field in _list_fields(node).items():
         keys = {name, field.get("serialization_alias") or name}
         fields |= keys

@@ -118,7 +118,8 @@ def _read_attrs(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompile
 
 
 def _read_struct(cls: Any, _hints: Mapping[str, Any], compile_field: FieldCompiler) -> Record:
-    config, names = cls.__struct_config__, cls.__struct_fields__
+    config = cls.__struct_config__
+    names = cls.__struct_fields__
     defaults = dict(zip(reversed(names), reversed(cls.__struct_defaults__), strict=False))
     fields = []
     for name, key in zip(names, cls.__struct_encode_fields__, strict=True):

@@ -137,7 +137,8 @@ def merge_errors(errors: Sequence[ConversionError]) -> ConversionError:
 
 def _list_children(schema: Sequence[TypeNode], node: TypeNode, data: Any) -> Iterable[tuple[str | int, int, Any]]:
     """Check a container itself, and return the key, type and value of each item that still needs a check."""
-    expected, kind = _CONTAINERS[node.kind], get_tag(data)
+    expected = _CONTAINERS[node.kind]
+    kind = get_tag(data)
     if kind == "dict" and expected is dict:
         return ()
     if kind in ("tuple", "set", "frozenset") and expected is list:

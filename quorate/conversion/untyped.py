@@ -155,7 +155,8 @@ def _convert_fields(convert: Callable[[Any], Any], data: dict[str, Any]) -> dict
 
 def read_tagged(data: dict[str, Any]) -> tuple[str, Any]:
     """Return the kind and the payload of an object that has the tag key, or raise `ConversionError`."""
-    kind, payload = get_tag(data), data.get("value", ())
+    kind = get_tag(data)
+    payload = data.get("value", ())
     if kind not in _KINDS or data.keys() != {TAG, "value"}:
         raise ConversionError(f"an object with the key `{TAG}` needs one of {', '.join(_KINDS)} there, and a `value`")
     if type(payload) is not (str if kind in FORMATS else list) and not holds_bytes(data):

@@ -24,7 +24,8 @@ class PendingBlobs(dict[BlobId, bytes]):
 
     def pack_request(self, request: Mapping[str, Any], namespace: str) -> dict[str, Any]:
         """Return a copy of a request for a task, schedule or signal, with references in place of its large values."""
-        packed, write = dict(request), partial(self.add, namespace)
+        packed = dict(request)
+        write = partial(self.add, namespace)
         for name, part in request.items():
             if name == "value" or (name == "args" and isinstance(part, dict | list)):
                 packed[name] = pack(part, write, is_arguments=name == "args")

@@ -57,7 +57,8 @@ class ValueTypes:
 
     def describe(self) -> dict[str, list[str]]:
         """Return the description to record."""
-        description, size_bytes = {}, 0
+        description = {}
+        size_bytes = 0
         for path, types in self._types.items():
             size_bytes += sum([len(path.encode()) + len(name.encode()) for name in types])
             if types and size_bytes <= TYPES_MAX_BYTES:

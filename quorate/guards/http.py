@@ -49,7 +49,9 @@ def error_response(error: FenceRejectedError) -> FenceErrorResponse:
         Status 428 for a missing token or 412 for a stale one, with a problem body.
     """
     if error.fence is None:
-        status, title = MISSING, f"Fencing token required; send {HEADER}: NUMBER"
+        status = MISSING
+        title = f"Fencing token required; send {HEADER}: NUMBER"
     else:
-        status, title = STALE, "Stale fencing token"
+        status = STALE
+        title = "Stale fencing token"
     return FenceErrorResponse(status, {"status": status, "title": title, "detail": str(error)})

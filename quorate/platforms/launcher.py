@@ -188,7 +188,8 @@ class _OrphanReaper:
 
     def close(self) -> None:
         with self._lock:
-            process, self._process = self._process, None
+            process = self._process
+            self._process = None
         if process is not None:
             process.kill()
             process.communicate()

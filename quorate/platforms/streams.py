@@ -81,7 +81,8 @@ class OutputRelay:
 
     def drain(self, deadline: float) -> None:
         """Wait until all output has been written, the reader has stalled or the monotonic `deadline` has passed."""
-        pipe, self._child_pipe = self._child_pipe, None
+        pipe = self._child_pipe
+        self._child_pipe = None
         if pipe is not None:
             os.close(pipe[0])
             pipe[1].join(2 * STALL_S)
@@ -95,7 +96,8 @@ class OutputRelay:
 
     def _read_lines(self, descriptor: int) -> None:
         """Queue whole lines where possible, so that this process's own lines do not land inside them."""
-        poller, rest = select.poll(), b""
+        poller = select.poll()
+        rest = b""
         poller.register(descriptor, select.POLLIN)
         while data := os.read(descriptor, CHUNK_BYTES):
             text = rest + data
@@ -126,7 +128,8 @@ class OutputRelay:
                 if unwritten or len(buffer) > WAIT_ABOVE_BYTES // 2:
                     continue
                 self._is_stalled = False
-                count, self._reported_lines = self.dropped_lines - self._reported_lines, self.dropped_lines
+                count = self.dropped_lines - self._reported_lines
+                self._reported_lines = self.dropped_lines
             if count:
                 self.on_resumed(count)
 

@@ -99,9 +99,11 @@ def _route_to_shards() -> list[Any]:
 def _evaluate_schedules() -> list[Any]:
     """If these changed, a new leader would repeat or skip an occurrence."""
     zones: list[tzinfo] = [UTC, load_zone("Europe/Berlin") or UTC]
-    rules, start_ms = list(map(parse_rule, RULES)), BEFORE_CLOCK_CHANGES_MS[0]
+    rules = list(map(parse_rule, RULES))
+    start_ms = BEFORE_CLOCK_CHANGES_MS[0]
     times = [first_occurrences(rule, zone, at, 8) for rule in rules for zone in zones for at in BEFORE_CLOCK_CHANGES_MS]
-    template, hourly = NewTask(TASK, "shop.report", b"{}"), parse_rule("@hourly")
+    template = NewTask(TASK, "shop.report", b"{}")
+    hourly = parse_rule("@hourly")
     specs = [ScheduleSpec("@hourly", "UTC", template, catch_up=each) for each in sorted(get_args(CatchUp))]
     decisions = [decide(spec, hourly, UTC, start_ms, start_ms + 7 * HOUR_MS // 2) for spec in specs]
     return [times, decisions, jitter_ms("shop/Report", start_ms, HOUR_MS)]

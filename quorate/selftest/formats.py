@@ -110,14 +110,16 @@ def _write_log() -> list[Any]:
     disk.write_durably(writer.take(), writer.flushed)
     disk.files = {name: data.ljust(SEGMENT_BYTES, b"\0") for name, data in disk.files.items()}
     found = recover(cast(Disk, disk), "sample", "disk", 10, 0)
-    base, tail = (found.base_index, found.base_term), found.tail
+    base = (found.base_index, found.base_term)
+    tail = found.tail
     log = RaftLog(writer, RaftState(), base, found.entries, initial_config({"a": "disk"}))
     state = [base, found.entries, found.commit_index, found.digests, tail.term, tail.vote, tail.stale]
     return [disk.files, state, log.checksum_at(14)]
 
 
 def _write_snapshot() -> list[Any]:
-    writer, name = snapshot.SnapshotWriter(), snapshot.snapshot_name(2)
+    writer = snapshot.SnapshotWriter()
+    name = snapshot.snapshot_name(2)
     header = snapshot.SnapshotHeader("sample", 2, 1, initial_config({"a": "disk"}))
     data = b"".join([writer.begin(header), writer.chunk(DATA), writer.chunk(b"last"), writer.end()])
     disk = cast(Disk, _MemoryDisk([Write(name, 0, data)]))
@@ -176,12 +178,14 @@ def _list_history_rows() -> list[HistoryRow]:
 
 
 def _write_history() -> list[Any]:
-    rows, path = _list_history_rows(), Path(database.FILE_NAME)
+    rows = _list_history_rows()
+    path = Path(database.FILE_NAME)
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
         database.prepare_schema(connection, path)
         HistoryWriter(connection).execute(HistoryBatch(rows, [(1, 3), (5, 6)], 9))
         stored = [connection.execute(query).fetchall() for query in _HISTORY_QUERIES]
-        reopened, reader = HistoryWriter(connection), HistoryReader(path, connection)
+        reopened = HistoryWriter(connection)
+        reader = HistoryReader(path, connection)
         reader.check_counts()
         found = [
             [row for batch in reader.scan() for row in batch] == rows,
@@ -195,14 +199,16 @@ def _write_history() -> list[Any]:
 
 
 def _write_large_values() -> list[Any]:
-    files, value = MemoryFiles(), {"scan": DATA, "lines": ["text"] * 100}
+    files = MemoryFiles()
+    value = {"scan": DATA, "lines": ["text"] * 100}
     stored = encode_json(pack(value, partial(files.write, "shop"), is_arguments=True, inline_bytes=64))
     found = [(blob, size_of(blob), namespace_of(blob), is_intact(blob, [files[blob]])) for blob in find_blobs(stored)]
     return [stored, found, is_intact(identify("shop", DATA), [DATA[1:]]), unpack(stored, files.read)]
 
 
 def _write_peer_frames() -> list[Any]:
-    plain, compressed = frames.encode_frame(DATA, len(DATA)), frames.encode_frame(DATA * 100, len(DATA))
+    plain = frames.encode_frame(DATA, len(DATA))
+    compressed = frames.encode_frame(DATA * 100, len(DATA))
     rejection = handshake.encode_hello(handshake.HandshakeRejection("reason", Lineage("cluster")))
     # The rest of a compressed frame depends on the version of Zstandard.
     codec = compressed[frames.HEADER.size - 1 :].replace(b"\0", b"")[:5]

@@ -184,7 +184,8 @@ class Recorder:
             self.transcript.append([event.__struct_config__.tag, *_list_replayed_fields(event)])
 
     def _take_page(self) -> JournalPage:
-        start, self._delivered = self._delivered, len(self._entries)
+        start = self._delivered
+        self._delivered = len(self._entries)
         return JournalPage(tuple(self._entries[start:]), len(self._entries), ROOM, start=start)
 
     def _wake(self, wait: Suspend) -> None:
@@ -238,7 +239,8 @@ class Recorder:
         if self._steps:
             self._run_step(self._steps.popleft())
             return
-        wait, self._outcome = self._outcome, None
+        wait = self._outcome
+        self._outcome = None
         if not isinstance(wait, Suspend):
             raise SampleError("it waits although nothing is running")
         self._commit((), wait.status)

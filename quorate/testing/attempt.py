@@ -40,7 +40,9 @@ class VirtualAttempt(LockstepThread):
 
     def __init__(self, attempt: Attempt, peer: str, clock: Clock) -> None:
         super().__init__(f"handler {attempt.handler} of task {attempt.task} on peer {peer}")
-        self.attempt, self.peer, self.clock = attempt, peer, clock
+        self.attempt = attempt
+        self.peer = peer
+        self.clock = clock
         self.context = VirtualContext(self)
         self.has_started = False
         self.stopped_at = float("inf")

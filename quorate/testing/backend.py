@@ -121,7 +121,8 @@ class CallerBackend(AsyncioBackend):
         return super().timeout(seconds)
 
     def _record_timeout(self, timeout_s: float | None) -> None:
-        task, timeouts_s = asyncio.current_task(), self._host.timeouts_s
+        task = asyncio.current_task()
+        timeouts_s = self._host.timeouts_s
         # An unlimited wait for a lock has a timeout of about `MAX_QUEUE_WAIT_S`.
         if task in timeouts_s and timeout_s is not None and timeout_s < MAX_QUEUE_WAIT_S / 2:
             timeouts_s[task] = max(timeouts_s[task], timeout_s)
@@ -158,7 +159,8 @@ class TransportBackend(CallerBackend):
         if owner is None:
             await super().sleep(seconds)
             return
-        loop, is_over = self._host.loop, asyncio.Event()
+        loop = self._host.loop
+        is_over = asyncio.Event()
 
         def set_timer(delay_s: float) -> asyncio.TimerHandle:
             with loop.periodic_timers():

@@ -39,7 +39,8 @@ class SimulatedClient(Client):
     def _submit(self, tasks: Iterable[Mapping[str, Any]], *, is_atomic: bool = True) -> list[Handle[Any]]:
         """Submit tasks and add them to the transcript."""
         tasks = list(tasks)
-        handles, world = super()._submit(tasks, is_atomic=is_atomic), self._host.world
+        handles = super()._submit(tasks, is_atomic=is_atomic)
+        world = self._host.world
         for task, handle in zip(tasks, handles, strict=True):
             world.record("submit", "", task=handle.id, key=handle.key, handler=task.get("handler", ""))
         return handles
@@ -80,8 +81,11 @@ class _Runner(BlockingRunner):
             raise
 
     def _drive(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        loop, driver, timeouts_s = self._host.loop, self._driver, self._host.timeouts_s
-        task, started = loop.create_task(coroutine), driver.world.now
+        loop = self._host.loop
+        driver = self._driver
+        timeouts_s = self._host.timeouts_s
+        task = loop.create_task(coroutine)
+        started = driver.world.now
         timeouts_s[task] = 0.0
         try:
             loop.run_pending()

@@ -353,7 +353,8 @@ class Cluster(SimulatedClient):
             TimeoutError: The condition did not become true in time.
         """
         self._take_control("run_until")
-        polled, started = PolledCondition(self._world, self._clock, condition), self._world.now
+        polled = PolledCondition(self._world, self._clock, condition)
+        started = self._world.now
         if timeout is None:
             is_met = self._driver.wait(polled.is_met, MAX_WAIT_S, DEFAULT_TIMEOUT_S, polled.unmet_until)
         else:
@@ -600,7 +601,8 @@ class Cluster(SimulatedClient):
 
     @latency.setter
     def latency(self, bounds: tuple[Duration, Duration]) -> None:
-        low, high = to_seconds(bounds[0]), to_seconds(bounds[1])
+        low = to_seconds(bounds[0])
+        high = to_seconds(bounds[1])
         if not 0 <= low <= high:
             raise ValueError(f"latency: got {bounds!r}, expected (min, max) in virtual seconds")
         self._external.latency_s = low, high

@@ -42,7 +42,8 @@ class CrashPoints:
         self.count += 1
         if self.count != self.target or world.running(peer) is None:
             return False
-        self.crash, self.recovers_at = f"peer {peer} crashed {where}", world.now + RECOVERY_S
+        self.crash = f"peer {peer} crashed {where}"
+        self.recovers_at = world.now + RECOVERY_S
         world.record("crash_point", peer, text=f"crash point {self.count}: {self.crash}")
         world.injected["kill"] += 1
         world.kill(peer)

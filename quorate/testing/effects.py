@@ -190,7 +190,8 @@ class ExternalSystems:
                 "another thread is advancing this simulated cluster; use it from one thread at a time, and not from "
                 "threads that a handler starts"
             )
-        previous, self._thread = self._thread, threading.get_ident()
+        previous = self._thread
+        self._thread = threading.get_ident()
         try:
             yield
         finally:

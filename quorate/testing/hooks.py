@@ -31,7 +31,8 @@ class HookRunner:
 
     def stop(self) -> None:
         """Run the stop hooks in reverse order if the worker has started. An exception propagates after the last one."""
-        was_running, self._is_running = self._is_running, False
+        was_running = self._is_running
+        self._is_running = False
         with ExitStack() as stack:
             stack.callback(self._close_loop)
             for hook in self._hooks.on_worker_stop if was_running else ():
@@ -46,7 +47,8 @@ class HookRunner:
             self._runner.run(result, context=self.variables)
 
     def _close_loop(self) -> None:
-        runner, self._runner = self._runner, None
+        runner = self._runner
+        self._runner = None
         if runner is not None:
             with switch_loop(None):
                 runner.close()

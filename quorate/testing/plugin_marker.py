@@ -21,7 +21,8 @@ def marker_options(node: Any) -> dict[str, Any]:
         raise pytest.UsageError(
             f"{node.nodeid}: @pytest.mark.{MARK} takes {', '.join(sorted(MARK_OPTIONS))}; got {unknown}"
         )
-    peers, seeds = mark.kwargs.get("peers", 3), mark.kwargs.get("seeds", 1)
+    peers = mark.kwargs.get("peers", 3)
+    seeds = mark.kwargs.get("seeds", 1)
     for name, value, maximum in (("peers", peers, PEERS_MAX), ("seeds", seeds, SEEDS_MAX)):
         if type(value) is not int or not 1 <= value <= maximum:
             raise pytest.UsageError(

@@ -52,10 +52,12 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
         return None
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
     selected = item.config.getoption("quorate_crash_point")
-    points, duration_s = [selected or 0], 0.0
+    points = [selected or 0]
+    duration_s = 0.0
     reports: list[pytest.TestReport] = []
     for point in points:
-        item.stash[CRASH_POINT], item.stash[POINTS_PASSED] = point, -1
+        item.stash[CRASH_POINT] = point
+        item.stash[POINTS_PASSED] = -1
         item._report_sections.clear()
         # With the parent as the next item, pytest tears down only the function-scoped fixtures.
         reports = runtestprotocol(item, log=False, nextitem=item.parent)  # type: ignore[arg-type]
@@ -101,7 +103,8 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     cluster = item.stash.get(CLUSTER, None)
     if call.excinfo is not None and cluster is not None:
-        error, crashes = call.excinfo.value, cluster._crashes
+        error = call.excinfo.value
+        crashes = cluster._crashes
         if crashes.crash:
             error.add_note(f"Crash point {crashes.target}: {crashes.crash}.")
         if (waits := cluster._workflows.describe_waits()) not in str(error):

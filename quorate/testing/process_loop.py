@@ -112,6 +112,7 @@ class ProcessLoop(asyncio.BaseEventLoop, ABC):
                 handle = self._callbacks.popleft()
                 if not handle.cancelled():
                     handle._run()
-                error, self._error = self._error, None
+                error = self._error
+                self._error = None
                 if error is not None and not self._is_stopped:
                     raise error

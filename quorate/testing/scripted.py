@@ -85,12 +85,14 @@ def simulated_task(run_s: float, failures: int, stalls: int = 0) -> dict[str, in
 
 def _begin_step(label: str, action: str, is_large: bool) -> StepResult:
     """Record the start of a step, and return its result. The first try fails in every fourth attempt."""
-    channel, step = _CHANNEL.get(), context.current()
+    channel = _CHANNEL.get()
+    step = context.current()
     observed = channel.running.get(step.task)
     channel.log.steps.append(ObservedStep(label, observed, action == "undo", TaskId(step.call_id)))
     if observed and observed.execution and observed.published < observed.execution.published:
         channel.log.early_steps.append(label)
-    fence, count = 0 if observed is None else observed.attempt.fence, len(channel.log.steps)
+    fence = 0 if observed is None else observed.attempt.fence
+    count = len(channel.log.steps)
     if step.attempt == 1 and fence % 4 == 0:
         raise ConnectionError("injected by scenario")
     staged = step.submit(HANDLER, run_s=0.001, failures=0).id if action == "stage" else ""
@@ -133,8 +135,12 @@ class _Performer:
     """The parts of a script that do not wait, which both kinds of workflow share."""
 
     def __init__(self, script: WorkflowScript, token: Token, data: bytes, *, is_async: bool) -> None:
-        self._channel, self._context = _CHANNEL.get(), context.current()
-        self.script, self._token, self._is_large, self._is_async = script, token, bool(data), is_async
+        self._channel = _CHANNEL.get()
+        self._context = context.current()
+        self.script = script
+        self._token = token
+        self._is_large = bool(data)
+        self._is_async = is_async
         self.execution = self._channel.begin_execution(self._context.task, script)
         self.index = script.start
         self._note_attempt()
@@ -215,7 +221,8 @@ class _Performer:
             nested |= {"hang": ("spawn", "step", "hang"), "fail": ("step", "sleep", "fail")}
         if action in nested:
             # A child that is not a saga abandons its own children when it is cancelled.
-            depth, is_saga = script.depth + 1, script.is_saga and self.index % 2 == 0
+            depth = script.depth + 1
+            is_saga = script.is_saga and self.index % 2 == 0
             child = WorkflowScript(nested[action], is_saga, script.run_s, script.changed_at, depth=depth)
             function = run_script if self._is_async == self.index % 2 else run_script_async
             handle: Any = function.submit(child, self._token)
@@ -337,7 +344,8 @@ def _send(performer: _Performer) -> None:
 
 
 def _race(performer: _Performer) -> None:
-    started_ms, child = performer.now_ms(), performer.submit("race")
+    started_ms = performer.now_ms()
+    child = performer.submit("race")
     try:
         winner = next(as_completed([child, number], timeout=performer.script.run_s))
     except TimeoutError:
@@ -420,7 +428,8 @@ async def _send_async(performer: _Performer) -> None:
 
 
 async def _race_async(performer: _Performer) -> None:
-    started_ms, child = performer.now_ms(), performer.submit("race")
+    started_ms = performer.now_ms()
+    child = performer.submit("race")
     try:
         winner = await anext(aiter(as_completed([child, number], timeout=performer.script.run_s)))
     except TimeoutError:
@@ -455,7 +464,8 @@ def _is_unrelated_to_scripts(record: logging.LogRecord) -> bool:
 def serve_scripts(world: World) -> WorkflowWorkersFactory:
     """Return the function that creates the workflow workers of each process in a simulation."""
     logging.getLogger("quorate.worker").addFilter(_is_unrelated_to_scripts)  # Scripts fail all the time.
-    registry, crashes = HandlerRegistry([run_script, run_script_async]), CrashPoints(world)
+    registry = HandlerRegistry([run_script, run_script_async])
+    crashes = CrashPoints(world)
     policy = _ReplayPolicy(forces_replays=not world.conditions.workflow_cache)
 
     def create_workers(process: SimProcess) -> LockstepWorkers:

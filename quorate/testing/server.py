@@ -78,7 +78,8 @@ class Exchange:
     def on_end(self, error: ConnectionError | None) -> None:
         if error is None and not self.status:
             error = ConnectionResetError("the peer closed the connection without a response")
-        self._is_complete, self._error = error is None, error
+        self._is_complete = error is None
+        self._error = error
         self._changed.set()
 
     async def wait_until(self, condition: Callable[[], object]) -> None:

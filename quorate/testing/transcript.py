@@ -18,12 +18,14 @@ SHOWN_EVENTS = TASK_EVENTS | FAULT_EVENTS | {"truncated", "violation"}
 
 def format_transcript(events: Sequence[TraceEvent]) -> str:
     """Return one line per relevant event, prefixed with its virtual time."""
-    formatter, names = EventFormatter(events), _task_names(events)
+    formatter = EventFormatter(events)
+    names = _task_names(events)
     fences: dict[str, int] = {}
     lines = []
     for event in events:
         if event.kind == "attempt":
-            task, fence = str(event.fields["task"]), int(event.fields["fence"])
+            task = str(event.fields["task"])
+            fence = int(event.fields["fence"])
             fences[task] = max(fence, fences.get(task, 0))
         if event.kind in SHOWN_EVENTS or (event.kind == "role" and event.fields.get("role") == "leader"):
             text = _describe(event, names, fences) if event.kind in TASK_EVENTS else formatter.describe(event)

@@ -157,11 +157,17 @@ class TaskRun(VirtualAttempt):
     """The failure of an attempt that has timed out, which replaces the handler's own outcome."""
 
     def __init__(self, pool: LockstepWorkers, attempt: Attempt, handler: Handler) -> None:
-        self._pool, self._handler = pool, handler
-        self._process, self._world, self._host = pool.process, pool.process.world, pool.process.host
+        self._pool = pool
+        self._handler = handler
+        self._process = pool.process
+        self._world = pool.process.world
+        self._host = pool.process.host
         super().__init__(attempt, self._host.id, ContinuousClock(self._host.clock))
-        context, registry = self.context, pool.registry
-        context.blob_files, context.hooks, context.find_handler = self._host.blobs, registry.hooks, registry.get
+        context = self.context
+        registry = pool.registry
+        context.blob_files = self._host.blobs
+        context.hooks = registry.hooks
+        context.find_handler = registry.get
         context.has_lease = lambda: self._host.has_lease
         self._schedule_start()
 
@@ -402,7 +408,8 @@ class WorkflowRun(TaskRun):
                 self._runner.run(asyncio.wait(tasks))
 
     def _wait(self, timeout_s: float | None) -> None:
-        step, self._blocking_step = self._blocking_step, None
+        step = self._blocking_step
+        self._blocking_step = None
         if step is not None and step.take():
             self._begin_step(step)
             self._is_in_step = True

@@ -63,7 +63,8 @@ class WorkflowMonitor:
             found = self._find(task)
             if found is None or found.state not in (State.HELD, State.BLOCKED, State.SCHEDULED):
                 continue
-            line, descendants = f"\nWorkflow {name} ({task}) {describe_wait(wait)}.", self._find_held(found)
+            line = f"\nWorkflow {name} ({task}) {describe_wait(wait)}."
+            descendants = self._find_held(found)
             for held in descendants[:1]:
                 line += f" Its descendant {held.current_handler} ({held.id}) {describe_hold(held)}."
             waits.append((not wait.hold, not descendants, not wait.reason.startswith("signal"), line))

@@ -227,7 +227,8 @@ def _translate(item: str, field: int) -> str:
     if match is None:
         return item
     first, end = (int(text) if text.isdigit() else _NAMES.get(field, {}).get(text, -1) for text in match.group(1, 2))
-    values, step = _VALUES[field], int(match[3] or 1)
+    values = _VALUES[field]
+    step = int(match[3] or 1)
     if field == _WEEKDAY and first == 7 > end:
         return f"0-{match[2]}/{step}"
     if first not in values or end not in values or first <= end or not step:

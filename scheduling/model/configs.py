@@ -87,7 +87,9 @@ def _add_own_option(task: NewTask, option: OwnOption) -> OwnOptions:
 
 def apply_config(task: NewTask, record: TaskConfigRecord, overrides: Collection[ConfigOverride]) -> NewTask:
     """Return the task with the config applied to every option that is not listed in `overrides`."""
-    config, options, is_ready_made = record.config, task.options or TaskOptions(), task.handler in MODE_BY_HANDLER
+    config = record.config
+    options = task.options or TaskOptions()
+    is_ready_made = task.handler in MODE_BY_HANDLER
     options = replace(options, config=record.reference, checkpoint_interval_ms=config.checkpoint_interval_ms)
     if config.strategy and "strategy" not in overrides:
         options = replace(options, strategy=config.strategy)

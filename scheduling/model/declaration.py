@@ -166,7 +166,8 @@ def _convert_signature(handler: Handler) -> Signature | None:
     names = handler.signature.parameters
     if len(names) > PARAMETERS_MAX or any(len(name) > NAME_MAX for name in names):
         return None
-    codecs, builder = handler.converter.codecs, SchemaBuilder()
+    codecs = handler.converter.codecs
+    builder = SchemaBuilder()
     return Signature(
         positional=handler.list_parameters(Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD),
         named=handler.named,

@@ -141,7 +141,8 @@ class Handler:
             self.name, self.function, self.signature, self.local_types, compare_arguments=self.compare_arguments
         )
         self.named = self.list_parameters(Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
-        unnamed, parameters = self.list_parameters(Parameter.POSITIONAL_ONLY), self.signature.parameters
+        unnamed = self.list_parameters(Parameter.POSITIONAL_ONLY)
+        parameters = self.signature.parameters
         self.required = tuple(name for name in unnamed + self.named if parameters[name].default is Parameter.empty)
         self._required, self._allowed = frozenset(self.required), frozenset(self.named)
         self._positional_names = () if unnamed else self.list_parameters(Parameter.POSITIONAL_OR_KEYWORD)
@@ -176,7 +177,8 @@ class Handler:
         if not self._has_mutable_defaults:
             return positions, keywords
         given = self.signature.bind_partial(*positions, **keywords).arguments
-        positions, keywords = list(positions), dict(keywords)
+        positions = list(positions)
+        keywords = dict(keywords)
         for name, parameter in self.signature.parameters.items():
             if name in given or parameter.default is Parameter.empty:
                 continue

@@ -89,7 +89,8 @@ def resolve_partition_options(
         raise InvalidOptionError("compensate", "a compensation is required when `on_conflict` is `compensate`")
     if task_rule.merge is not None and on_conflict != "merge":
         raise InvalidOptionError("merge", f"a merge handler requires `on_conflict: merge`, got `{on_conflict}`")
-    may_run, merge = may_run_twice and rule.island == "run", rule.merge if on_conflict == "merge" else None
+    may_run = may_run_twice and rule.island == "run"
+    merge = rule.merge if on_conflict == "merge" else None
     options = PartitionOptions(rule.on_partition or "stop", may_run, on_conflict, merge or "", compensation)
     return None if options == PartitionOptions() else options
 

@@ -48,7 +48,8 @@ def satisfies_all(peer: str, attributes: PeerAttributes, constraints: Iterable[C
 
 
 def satisfies(peer: str, attributes: PeerAttributes, constraint: Constraint) -> bool:
-    values, operands = _attribute_values(peer, attributes, constraint.attribute), constraint.values
+    values = _attribute_values(peer, attributes, constraint.attribute)
+    operands = constraint.values
     if compare := _COMPARISONS.get(constraint.operator):
         are_numbers = len(values) == len(operands) == 1 and all(map(_NUMBER.fullmatch, (*values, *operands)))
         return are_numbers and bool(compare(Decimal(values[0]), Decimal(operands[0])))
@@ -164,7 +165,9 @@ def parse_expressions(expressions: Iterable[str]) -> dict[str, Any]:
         if (match := _EXPRESSION.fullmatch(expression)) is None:
             problem = "expected NAME=VALUE, such as region=eu-west; the operator can also be !=, <, <=, > or >="
             raise InvalidOptionError(expression[:80], problem)
-        name, operator, values = match["name"], match["operator"], match["values"].split("|")
+        name = match["name"]
+        operator = match["operator"]
+        values = match["values"].split("|")
         attribute = name if name in (REGION, PEER, CAPABILITY) else LABEL + name.removeprefix(LABEL)
         if operator in ("=", "!=") and len(values) > 1:
             operator = "in" if operator == "=" else "not in"

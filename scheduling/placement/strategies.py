@@ -152,7 +152,8 @@ def region_similarity(first: str, second: str) -> float:
     """
     if not first or not second:
         return 0.0
-    first_parts, second_parts = re.split(r"[-._]", first), re.split(r"[-._]", second)
+    first_parts = re.split(r"[-._]", first)
+    second_parts = re.split(r"[-._]", second)
     shared = sum(takewhile(bool, map(eq, first_parts, second_parts)))
     return shared / max(len(first_parts), len(second_parts))
 

@@ -43,7 +43,8 @@ def _reachable_waits(
 ) -> dict[P, list[WaitEdge[P]]]:
     """Find the lock owners that the requester would wait for, directly or indirectly, and what each is waiting for."""
     waits: dict[P, list[WaitEdge[P]]] = {}
-    budget, following = SEARCH_LIMIT, list(request.holders)
+    budget = SEARCH_LIMIT
+    following = list(request.holders)
     for party in following:  # The list grows during iteration.
         if party == requester or party in waits:
             continue
@@ -69,7 +70,8 @@ def _blocked_by(requester: P, waits: dict[P, list[WaitEdge[P]]]) -> dict[P, tupl
             for wait in waits[party]:
                 following = _blocking_holder(wait, blocked, requester)
                 if following is not None:
-                    blocked[party], changed = (wait.resource, following), True
+                    blocked[party] = (wait.resource, following)
+                    changed = True
                     break
     return blocked
 

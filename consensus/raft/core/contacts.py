@@ -94,7 +94,8 @@ class Contacts:
 
     def take_disconnects(self) -> set[PeerId]:
         """Return the peers whose connections must be closed since the last call."""
-        peers, self._to_disconnect = self._to_disconnect, set()
+        peers = self._to_disconnect
+        self._to_disconnect = set()
         return peers
 
     # --- changes

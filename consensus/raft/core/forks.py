@@ -63,7 +63,9 @@ class ForkDetector:
 
     def check_hello(self, hello: Hello) -> str | None:
         """Compare the committed entries. Return the reason to reject the handshake, or None."""
-        peer, me, theirs = hello.peer, self._roster.me, hello.committed
+        peer = hello.peer
+        me = self._roster.me
+        theirs = hello.committed
         if not self.contradiction:
             conflicts = any(
                 entry.index <= self._state.commit_index and self._log.conflicts_with(entry)

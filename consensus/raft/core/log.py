@@ -138,7 +138,9 @@ class RaftLog:
     def batch(self, first: int, limit_bytes: int) -> list[Entry]:
         """Return entries from `first` up to about `limit_bytes`, but at least one."""
         at = first - self.base_index
-        stop, size, end = at, 0, min(len(self._entries), at + MAX_APPEND_ENTRIES)
+        stop = at
+        size = 0
+        end = min(len(self._entries), at + MAX_APPEND_ENTRIES)
         while stop < end and size < limit_bytes:
             size += len(self._entries[stop][0])
             stop += 1
@@ -203,7 +205,8 @@ class RaftLog:
 
     def reset(self, index: int, term: int, config: RaftConfig) -> None:
         """Discard the whole log and continue from a durable snapshot."""
-        self._entries, self.base_index = [(NO_OP, index, term)], index
+        self._entries = [(NO_OP, index, term)]
+        self.base_index = index
         self._configs = [config]
         self.wal.reset(index, term)
         self._state.last_index = self._flushing_index = index

@@ -220,8 +220,10 @@ class Engine:
             onStateChanged=self._role_changed,
         )
         engine_class = load_engine_class(clock, entropy, log)
-        engine_class.host, engine_class.state = host, state
-        engine_class.log, engine_class.append_bytes = log, settings.append_bytes
+        engine_class.host = host
+        engine_class.state = state
+        engine_class.log = log
+        engine_class.append_bytes = settings.append_bytes
         engine_class._SyncObj__getCurrentLogIndex = staticmethod(partial(getattr, state, "last_index"))
         self._sync: Any = engine_class(Node(roster.me), [], conf, transport=_Transport(self._on_send))
         self._deliver: Callable[[Any, dict[str, Any]], None] = self._sync._SyncObj__onMessageReceived
@@ -249,7 +251,8 @@ class Engine:
         added to cancel out that vote. With k of n real voters agreeing, PySyncObj's test 1 + k > (n + 2) / 2 is then
         equivalent to the correct test k > n / 2.
         """
-        sync, roster = self._sync, self._roster
+        sync = self._sync
+        roster = self._roster
         voters = dict.fromkeys(roster.others if roster.is_voter else (*roster.others, PLACEHOLDER_VOTER))
         for peer in voters:
             if peer not in sync._SyncObj__otherNodes:
@@ -368,7 +371,8 @@ class Engine:
             resume: Whether to continue sending after `index`.
             counts: Whether the reply counts towards check-quorum.
         """
-        next_index, responded_at = self.next_index[sender], self.response_times.get(sender, -inf)
+        next_index = self.next_index[sender]
+        responded_at = self.response_times.get(sender, -inf)
         self._deliver(
             sender, {"type": "next_node_idx", "next_node_idx": index + 1, "success": matched, "reset": resume}
         )

@@ -113,7 +113,9 @@ def read_data_dir(disk: Disk, identity: DiskIdentity, *, fresh: bool) -> DataDir
     if snapshot is not None:
         cleanup += [Remove(name) for name in names if snapshot_index(name) not in (None, snapshot.index)]
         if reset := not _continues(log, snapshot):
-            log.base_index, log.base_term, log.entries = snapshot.index, snapshot.term, []
+            log.base_index = snapshot.index
+            log.base_term = snapshot.term
+            log.entries = []
     return DataDirContents(log, snapshot, size, reset, temporary, cleanup, warning)
 
 

@@ -46,7 +46,8 @@ class VoterEligibility:
 
     def _recompute(self) -> None:
         """Compare the reported disk IDs with the latest configuration."""
-        identity, roster = self.identity, self._roster
+        identity = self.identity
+        roster = self._roster
         self.eligible = frozenset(
             peer for peer, (disk, _) in self.identities.items() if roster.voters.get(peer) == disk
         )

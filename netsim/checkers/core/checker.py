@@ -35,7 +35,8 @@ class Checker(Invariant):
 
     def unread(self, items: Sequence[T]) -> Sequence[T]:
         """Return the items of an append-only list that this checker has not read yet."""
-        start, self._read_counts[id(items)] = self._read_counts.get(id(items), 0), len(items)
+        start = self._read_counts.get(id(items), 0)
+        self._read_counts[id(items)] = len(items)
         return items[start:]
 
 

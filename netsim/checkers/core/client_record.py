@@ -339,5 +339,6 @@ class ClientRecord:
     def add_response(self, request: ObservedRequest, outcome: Outcome | None, index: int) -> None:
         """Record a response. `index` is the log entry that produced it, or 0 if there is none."""
         request.response_count += 1
-        request.outcome, request.index = outcome, index
+        request.outcome = outcome
+        request.index = index
         self.responses.append(request)

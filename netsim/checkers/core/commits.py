@@ -56,9 +56,11 @@ class ProgressTracker(Invariant):
         restarted = progress is None or progress.boot_id != host.boot_id
         if progress is None or restarted:  # A restarted peer may recover lower values.
             progress = self._hosts[host.id] = HostProgress(host.boot_id)
-        self.current, progress.restarted = progress, restarted
+        self.current = progress
+        progress.restarted = restarted
         progress.role_changed = progress.restored = False
-        progress.commit_before, progress.applied_before = progress.commit, progress.applied
+        progress.commit_before = progress.commit
+        progress.applied_before = progress.applied
         if not host.changed:
             return
         role, term, commit, applied, _ = host.observed
@@ -69,9 +71,13 @@ class ProgressTracker(Invariant):
         if applied < progress.applied:
             raise self.violation(f"the applied index of peer {host.id} decreased from {progress.applied} to {applied}")
         progress.role_changed = (role, term) != (progress.role, progress.term)
-        progress.role, progress.term, progress.commit, progress.applied = role, term, commit, applied
+        progress.role = role
+        progress.term = term
+        progress.commit = commit
+        progress.applied = applied
         state = host.live_peer.machine
-        progress.restored, progress.state = state is not progress.state, state
+        progress.restored = state is not progress.state
+        progress.state = state
 
 
 class CommittedEntry(NamedTuple):
@@ -101,8 +107,10 @@ class CommitTracker(Invariant):
             log.host.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, FIRST_INDEX))
 
     def step(self, host: SimHost) -> None:
-        progress, me = self.progress.current, host.id
-        log, commit = self.logs[me], progress.commit
+        progress = self.progress.current
+        me = host.id
+        log = self.logs[me]
+        commit = progress.commit
         if log.changed_from < UNCHANGED:
             self._check_overwrite(host, log)
         checked_to = self._checked_to[me]
@@ -110,7 +118,9 @@ class CommitTracker(Invariant):
             return
         self._checked_to[me] = commit
         self.highest = max(self.highest, commit)
-        entries, committed, covered = log.entries, self.committed, log.covered
+        entries = log.entries
+        committed = self.committed
+        covered = log.covered
         for index in range(checked_to + 1, commit + 1):
             entry = entries.get(index)
             if entry is None or index <= covered:
@@ -126,7 +136,8 @@ class CommitTracker(Invariant):
 
     def _check_overwrite(self, host: SimHost, log: DurableLog) -> None:
         """Check that a truncation removed no entry that this peer knew to be committed."""
-        lowest, log.changed_from = log.changed_from, UNCHANGED
+        lowest = log.changed_from
+        log.changed_from = UNCHANGED
         for index in range(max(lowest, FIRST_INDEX + 1), self._checked_to[host.id] + 1):
             first = self.committed.get(index)
             if first is not None and not log.holds(index, first.term):

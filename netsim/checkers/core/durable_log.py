@@ -91,8 +91,12 @@ class DurableLog:
 
     def on_wipe(self) -> None:
         self.wiped_logs.append(self.entries)
-        self.entries, self.snapshots, self._segment_bases = {}, {}, {}
-        self.last, self.base, self.covered = FIRST_INDEX, (FIRST_INDEX, 0), FIRST_INDEX
+        self.entries = {}
+        self.snapshots = {}
+        self._segment_bases = {}
+        self.last = FIRST_INDEX
+        self.base = (FIRST_INDEX, 0)
+        self.covered = FIRST_INDEX
         self.vote = (0, "")
 
     def on_image(self) -> Callable[[], None]:
@@ -115,7 +119,8 @@ class DurableLog:
                 self._on_remove(op.name)
 
     def _on_write(self, segment: int, write: Write) -> None:
-        data, offset = write.data, 0
+        data = write.data
+        offset = 0
         if write.offset == 0:
             header = read_header(data, segment)
             if isinstance(header, SegmentHeader):
@@ -180,7 +185,8 @@ class DurableLog:
             if header.last_index < self.last:
                 self._truncate(header.last_index + 1)
         if not self.entries:
-            self.base, self.last = (header.last_index, header.last_term), header.last_index
+            self.base = (header.last_index, header.last_term)
+            self.last = header.last_index
         self._segment_bases[segment] = header.last_index
 
     def _on_rename(self, name: str) -> None:

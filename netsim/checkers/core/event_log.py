@@ -81,9 +81,12 @@ class MergedEventLog(Invariant):
 
     def step(self, _host: SimHost) -> None:
         if self.new:
-            self.new, self.tasks, self.has_coordination_events = [], [], False
+            self.new = []
+            self.tasks = []
+            self.has_coordination_events = False
         if self.pending:
-            pending, self.pending = self.pending, []
+            pending = self.pending
+            self.pending = []
             for peer, events in pending:
                 for _, entry in groupby(events, key=attrgetter("at")):
                     self._merge(peer, list(entry))

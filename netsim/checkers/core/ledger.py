@@ -195,19 +195,23 @@ class Ledger(Invariant):
         if not (commands or events or silent):
             return
         tasks = [event for event in events if isinstance(event, TaskEvent)]
-        elapsed, adjustments = self._last.elapsed, self._last.adjustments
+        elapsed = self._last.elapsed
+        adjustments = self._last.adjustments
         now_ms = max(0, (self._last.stamp >> 16) - adjustments.setback_ms)
         age = elapsed + adjustments.downtime_ms
-        renewed, set_back_at = self._renewed, self._set_back_at
+        renewed = self._renewed
+        set_back_at = self._set_back_at
         self.on_entry(LedgerEntry(index, elapsed, renewed, silent, now_ms, age, set_back_at, commands, events, tasks))
 
     def _advance_time(self, index: int, entry: _RawEntry) -> None:
-        last, self._last = self._last, entry
+        last = self._last
+        self._last = entry
         is_settled = last.adjustments.setback_ms and not entry.adjustments.setback_ms and entry.stamp < last.stamp
         if last.adjustments.setback_ms != entry.adjustments.setback_ms and not is_settled:
             self._set_back_at = index
         if entry.elapsed < last.elapsed or (entry.stamp < last.stamp and not is_settled):
-            before, after = (last.elapsed, last.stamp), (entry.elapsed, entry.stamp)
+            before = (last.elapsed, last.stamp)
+            after = (entry.elapsed, entry.stamp)
             raise self.violation(
                 f"log entry {index} moves the cluster's (monotonic time, timestamp) backwards, from {before} to {after}"
             )

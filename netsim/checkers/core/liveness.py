@@ -24,7 +24,8 @@ BUSY_LOOP_STEPS = 5_000
 
 def detect_busy_loop(world: World) -> None:
     """Make the simulation raise `Violation` if the peers run in a busy loop while simulated time barely advances."""
-    slot, steps = 0, 0
+    slot = 0
+    steps = 0
 
     def count(_host: SimHost) -> None:
         nonlocal slot, steps
@@ -131,7 +132,8 @@ def _task_of(row: HistoryRow) -> str:
 def _difference(first: HistoryRow, row: HistoryRow) -> str:
     """Describe the first field in which two records differ."""
     for field in row.__struct_fields__:
-        expected, other = getattr(first, field, None), getattr(row, field)
+        expected = getattr(first, field, None)
+        other = getattr(row, field)
         if expected != other:
             return f"{field} of {_task_of(row)} is {other!r}, but {expected!r} on other peers"
     return ""

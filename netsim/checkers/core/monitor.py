@@ -52,7 +52,8 @@ class InvariantMonitor:
     def _step(self, host: SimHost) -> None:
         for step in self._steps[CheckTrigger.STEP]:
             step(host)
-        progress, event_log = self._progress, self._event_log
+        progress = self._progress
+        event_log = self._event_log
         if host.changed or event_log.pending:
             # These two record what the step changed, which selects the other checkers.
             progress.step(host)
@@ -76,7 +77,8 @@ class InvariantMonitor:
             checker.read(entry)
 
     def _on_send(self, source: str, target: str, frame: bytes) -> None:
-        raft, message = self._world.hosts[source].live_peer.raft, codec.decode_message(frame)
+        raft = self._world.hosts[source].live_peer.raft
+        message = codec.decode_message(frame)
         for checker in self._message_checkers:
             checker.on_message(raft, target, message)
 

@@ -54,7 +54,9 @@ class BarrierClient(SessionClient):
         self._send()
 
     def _send(self) -> None:
-        params, party, nth = self._params, self._params.party, self._arrival.nth
+        params = self._params
+        party = self._params.party
+        nth = self._arrival.nth
         timeout_ms = round(params.timeout_s * 1000)
         if self._arrival.leaves:
             depart = Depart(NAMESPACE, self.key, party, f"{party} {nth} out", timeout_ms)
@@ -87,7 +89,8 @@ class BarrierClient(SessionClient):
         if arrival.is_finished or state == "lost":  # The session ended, which cancelled the arrival.
             self.stop()
             return
-        arrival.outcome, arrival.is_finished = state, True
+        arrival.outcome = state
+        arrival.is_finished = True
         self.log(f"({arrival}) receives the outcome: {state.replace('_', ' ')}")
         if state != "passed":
             self.stop()
@@ -105,7 +108,8 @@ class BarrierClient(SessionClient):
             self._begin(entered.nth, entered.generation)
 
     def stop(self) -> None:
-        self._is_inside, self._arrival.is_finished = False, True
+        self._is_inside = False
+        self._arrival.is_finished = True
         super().stop()
 
 
@@ -145,7 +149,8 @@ class VoteClient(CoordinationClient):
             self._cast()
 
     def _on_outcome(self, state: str, _fences: list[int]) -> None:
-        self._ballot.outcome, self._ballot.is_finished = state, True
+        self._ballot.outcome = state
+        self._ballot.is_finished = True
         self.log(f"learns that {self.key} is {state}")
 
 

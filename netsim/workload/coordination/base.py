@@ -115,18 +115,21 @@ class CoordinationClient(SimClient):
 
     def request(self, description: str, send: Callable[[Peer, float, Reply], None], then: ResponseCallback) -> None:
         """Repeat a request until its outcome is certain. Later requests go first to the peer that has responded."""
-        tries, is_answered = 0, False
+        tries = 0
+        is_answered = False
 
         def try_once() -> None:
             nonlocal tries
             if is_answered:
                 return
-            via, connection = self.via, self.connect()
+            via = self.via
+            connection = self.connect()
             self.via = via
             if connection is None:
                 self.after(RETRY_DELAY_S, try_once)
                 return
-            tries, connection.label = tries + 1, (description, "")
+            tries = tries + 1
+            connection.label = (description, "")
             self.after(min(self._peer_timeout_s * tries, MAX_PEER_TIMEOUT_S), on_timeout, tries)
             reply = partial(self.deliver, on_outcome, connection, self.clock.monotonic())
             send(connection.peer, connection.deadline, connection.track(reply))
@@ -141,7 +144,8 @@ class CoordinationClient(SimClient):
             if is_answered:
                 return
             if _is_final(outcome):
-                is_answered, self.via = True, connection.host.id
+                is_answered = True
+                self.via = connection.host.id
                 then(SimResponse(outcome, sent_at, connection))
             else:
                 self.after(RETRY_DELAY_S, try_once)
@@ -161,7 +165,9 @@ class CoordinationClient(SimClient):
         Exactly one callback is called: `on_wakeup` with the outcome and the fencing tokens of any acquired locks, or
         `on_lost` if the peer fails or `timeout_s` passes first.
         """
-        peer, until, is_waiting = connection.peer, self.clock.monotonic() + timeout_s, True
+        peer = connection.peer
+        until = self.clock.monotonic() + timeout_s
+        is_waiting = True
 
         def finish(callback: Callable[..., None], *args: object) -> None:
             nonlocal is_waiting

@@ -52,11 +52,13 @@ class LockClient(SessionClient):
         self._acquire()
 
     def _acquire(self) -> None:
-        params, lock = self._params, self._lock
+        params = self._params
+        lock = self._lock
         if lock.is_finished:
             return
         self._not_held_at, self._sent_at = self._sent_at, self.clock.monotonic()
-        key, weight = f"{self.name} {self._remaining}", (lock.share, lock.limit, lock.priority)
+        key = f"{self.name} {self._remaining}"
+        weight = (lock.share, lock.limit, lock.priority)
         wait_ms, delay_ms, hold_ms = (round(s * 1000) for s in (params.wait_s, params.delay_s, self._max_hold_s))
         command = Acquire(
             lock.kind, NAMESPACE, lock.names, self.name, "", key, *weight, wait_ms, delay_ms, hold_ms=hold_ms
@@ -76,7 +78,8 @@ class LockClient(SessionClient):
         elif response.connection.is_open:
             if request != self._request:
                 self.log(f"waits for {self._lock}")
-            self._request, timeout_s = request, self._max_hold_s * POLL_FRACTION or math.inf
+            self._request = request
+            timeout_s = self._max_hold_s * POLL_FRACTION or math.inf
             self.wait(response.connection, request, partial(self._on_wakeup, request), self._acquire, timeout_s)
         else:
             self._acquire()
@@ -133,7 +136,8 @@ class LockClient(SessionClient):
         else about the lock.
         """
         for name, fence in held if self._lock.share == EXCLUSIVE else ():
-            address, highest = (self._lock.kind, NAMESPACE, name), self.shared.highest_fences
+            address = (self._lock.kind, NAMESPACE, name)
+            highest = self.shared.highest_fences
             highest[address] = max(fence, highest.get(address, 0))
             self.record.coordination.writes.append(FencedWrite(address, request, fence, fence == highest[address]))
             if fence < highest[address]:
@@ -154,5 +158,6 @@ class LockClient(SessionClient):
             self.stop()
 
     def stop(self) -> None:
-        self._held_until, self._lock.is_finished = -math.inf, True
+        self._held_until = -math.inf
+        self._lock.is_finished = True
         super().stop()

@@ -94,7 +94,8 @@ def revert(fault: ActiveFault) -> None:
     """
     if not fault.hosts or (host := fault.hosts[0]).peer is None:
         return
-    copy, fault.took_effect = _Copy(fault, host, host.peer), True
+    copy = _Copy(fault, host, host.peer)
+    fault.took_effect = True
     if fault.spec.amount == "stopped":
         fault.keep_down(host.id)
         fault.world.kill(host.id)
@@ -109,8 +110,11 @@ class _Copy:
         self._host = host
         self._others = [other for other in world.hosts.values() if other is not host]
         self._revert = world.take_image(host.id)
-        self._boot_id, self._wipes = host.boot_id, host.disk.wipes
-        self._disk, self._config, self._last_index = peer.raft.disk_id, peer.raft.config, peer.raft.last_index
+        self._boot_id = host.boot_id
+        self._wipes = host.disk.wipes
+        self._disk = peer.raft.disk_id
+        self._config = peer.raft.config
+        self._last_index = peer.raft.last_index
         self._installs = peer.raft.counters.snapshots_installed
         self._flushes: dict[tuple[PeerId, int], int] = {}
         """For each process of another peer, its disk's flush count when it was first seen connected to a later run."""
@@ -118,7 +122,8 @@ class _Copy:
         """The wipe count of each disk that records a later run."""
 
     def poll(self) -> None:
-        world, host = self._world, self._host
+        world = self._world
+        host = self._host
         if world.healed_at <= world.now or host.disk.wipes != self._wipes:
             return
         for other in self._others:
@@ -145,7 +150,8 @@ class _Copy:
         """Return the peers that must detect a rollback at this instant, or None if it could do undetectable harm."""
         if all(self._informed.get(other.id) == other.disk.wipes for other in self._others):
             return dict.fromkeys(other.id for other in self._others)
-        raft, leader = self._host.live_peer.raft, self._world.leader()
+        raft = self._host.live_peer.raft
+        leader = self._world.leader()
         if leader is None or not all(_follows(host.peer, leader, raft.last_index) for host in self._others):
             return None
         if raft.term != leader.raft.term:
@@ -180,8 +186,10 @@ def clone(fault: ActiveFault) -> None:
     """
     if not fault.hosts or (host := fault.hosts[0]).peer is None:
         return
-    world, fault.took_effect = fault.world, True
-    disk, history = SimDisk(world.after, fault.rng), SimHistory(world.after)
+    world = fault.world
+    fault.took_effect = True
+    disk = SimDisk(world.after, fault.rng)
+    history = SimHistory(world.after)
     disk.files = deepcopy(host.disk.files)
     ports = replace(host.peer.ports, disk=disk, history=history, entropy=fault.rng, failpoints=NO_FAILPOINTS)
     second = Peer(world.settings_of(host.id), ports, bootstrap=False)
@@ -195,7 +203,8 @@ def _dial(fault: ActiveFault, hello: Hello, informed: set[tuple[PeerId, int]]) -
     world = fault.world
     world.after(DIAL_INTERVAL_S, _dial, fault, hello, informed)
     for host in world.live():
-        link, process = world.network.links.get((host.id, hello.peer)), (host.id, host.boot_id)
+        link = world.network.links.get((host.id, hello.peer))
+        process = (host.id, host.boot_id)
         if link is not None and (link.connection or process in informed):
             world.wake(host.id)
             if (reason := host.live_peer.on_hello(hello)) is None:

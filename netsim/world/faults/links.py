@@ -38,7 +38,8 @@ def reset(fault: ActiveFault) -> None:
 def half_open(fault: ActiveFault) -> None:
     """Silently discard the frames that the targets send, and reset the connections when the fault ends."""
     for link, connection in _connected(fault):
-        connection.half_open, connection.delivers = True, False
+        connection.half_open = True
+        connection.delivers = False
         fault.on_end(_drop, fault.world.network, link, connection)
 
 

@@ -51,7 +51,8 @@ def impersonate(fault: ActiveFault) -> None:
     as it could on a connection from before its removal.
     """
     for victim in filter(_knows_members, fault.live_peers()):
-        raft, fault.took_effect = victim.raft, True
+        raft = victim.raft
+        fault.took_effect = True
         has_leader = raft.leader in raft.config.members and victim.isolated_s < raft.settings.election_min_s
         for name in (*fault.world.ids, UNKNOWN_PEER):
             is_outsider = has_leader and name not in raft.config.members
@@ -77,7 +78,8 @@ def _forge_handshake(world: SimCluster, victim: Peer, name: PeerId) -> None:
 
 def _forge_frames(world: SimCluster, victim: Peer, name: PeerId) -> None:
     raft = victim.raft
-    before, term = (raft.term, raft.leader, raft.last_index), raft.term + 1_000
+    before = (raft.term, raft.leader, raft.last_index)
+    term = raft.term + 1_000
     for message in (
         ConfChangeRequest(1, ConfChange(name, "nonvoter")),
         RequestVote(term, 10**6, term, raft.disk_id),

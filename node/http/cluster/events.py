@@ -103,7 +103,8 @@ async def _is_from_another_log(service: HttpService, request: HttpRequest, after
     """Return whether an event ID was issued before a restore or a recovery, or is past the end of the log."""
     if after.recovery_ms != _find_recovery_ms(service):
         return True
-    machine, index = service.peer.machine, after.position[0]
+    machine = service.peer.machine
+    index = after.position[0]
     if index <= machine.index:
         return False
     try:
@@ -160,7 +161,8 @@ class _EventStream:
         self._now = asyncio.get_running_loop().time
 
     async def run(self, cursor: Cursor | None) -> web.StreamResponse:
-        service, preamble = self.service, self.format.preamble
+        service = self.service
+        preamble = self.format.preamble
         after = None if cursor is None else cursor.position
         if cursor is not None and await _is_from_another_log(service, self.request, cursor):
             cause = "because the cluster has been restored from a backup or recovered since"
@@ -215,7 +217,8 @@ class _EventStream:
             self._last_id = events[-1][:2]
         else:
             self._add(self._encode_gap(self._last_id, f"{_MISSING} caught up from a snapshot"))
-        frames, recovery_ms = self.service.event_frames, _find_recovery_ms(self.service)
+        frames = self.service.event_frames
+        recovery_ms = _find_recovery_ms(self.service)
         for chunk in frames.encode(events, self._selection, self._matches, self.format.frame, recovery_ms):
             self._add(chunk)
         if self._is_too_far_behind():

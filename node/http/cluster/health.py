@@ -110,7 +110,8 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
     if service.shards.enabled:
         names = [service.shards.local] if is_local else select_shards(service, request.caller)
         shards = await fetch_statuses(service, request, names)
-    status, machine = service.peer.status(), service.peer.machine
+    status = service.peer.status()
+    machine = service.peer.machine
     by_state: Counter[State] = Counter()
     live_tasks = status.live_tasks
     if request.caller.is_namespace_scoped:
@@ -145,7 +146,8 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
 
 
 def _count_dropped_signals(service: HttpService, request: HttpRequest) -> int:
-    count, namespaces = service.peer.machine.count_dropped_signals, request.caller.permissions.namespaces
+    count = service.peer.machine.count_dropped_signals
+    namespaces = request.caller.permissions.namespaces
     return count() if namespaces is None else sum(map(count, namespaces))
 
 

@@ -96,7 +96,8 @@ async def get_authorities(service: HttpService, _request: HttpRequest) -> web.St
 
 @route(api.JOIN)
 async def join(service: HttpService, request: HttpRequest, body: JoinRequest) -> JoinInfo:
-    issuer, peer_hash = _require_issuer(service), hash_secret(body.peer_secret)
+    issuer = _require_issuer(service)
+    peer_hash = hash_secret(body.peer_secret)
     if not (found := TOKEN.fullmatch(body.token)):
         raise _invalid_token(service)
     await service.gateway.read_index(request.timeout_s())

@@ -191,6 +191,7 @@ async def _open_backup(service: HttpService) -> BackupStream:
 
 
 async def _fetch_blob(service: HttpService, blob: BlobId) -> None:
-    peer, fetched = service.peer, asyncio.Event()
+    peer = service.peer
+    fetched = asyncio.Event()
     peer.blobs.fetch_unless_lost(blob, peer.now() + BACKUP_TIMEOUT_S, lambda _outcome, _index: fetched.set())
     await fetched.wait()

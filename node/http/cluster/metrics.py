@@ -114,7 +114,8 @@ class TaskMetrics(_RecordedMetrics):
         histogram = partial(Histogram, labelnames=_LABELS, registry=self._registry, buckets=TASK_BUCKETS_S)
         waits = histogram("quorate_task_wait_seconds", "Time from ready to running for attempts on this peer")
         runs = histogram("quorate_task_run_seconds", "Run time of attempts on this peer")
-        self._wait_times, self._run_times = cache(waits.labels), cache(runs.labels)
+        self._wait_times = cache(waits.labels)
+        self._run_times = cache(runs.labels)
         description = "Failed attempts on this peer that will be retried"
         self._retries = Counter("quorate_task_retries", description, _LABELS, registry=self._registry)
         self._failures: dict[str, int] = {}
@@ -137,7 +138,8 @@ class TaskMetrics(_RecordedMetrics):
                 self._count(task_events)
 
     def _count(self, events: Sequence[TaskEvent]) -> None:
-        peer_id, finished = self._peer_id, self._finished
+        peer_id = self._peer_id
+        finished = self._finished
         for event in events:
             if event.kind in finished:
                 finished[event.state] += 1
@@ -196,7 +198,8 @@ class RequestMetrics(_RecordedMetrics):
             registry=self._registry,
             buckets=REQUEST_BUCKETS_S,
         )
-        self._counts, self._durations = cache(counts.labels), cache(durations.labels)
+        self._counts = cache(counts.labels)
+        self._durations = cache(durations.labels)
 
     def observe(self, operation: str, status: int, duration_s: float) -> None:
         self._counts(operation, status).inc()
@@ -230,7 +233,8 @@ class PeerCollector(Collector):
         yield from self._queues()
 
     def _counters(self) -> Iterator[Reading]:
-        limiter, frames = self.limiter, self.service.peer.replica.rejected_frames
+        limiter = self.limiter
+        frames = self.service.peer.replica.rejected_frames
         yield (
             "quorate_http_evicted_connections",
             limiter.evicted,
@@ -245,7 +249,9 @@ class PeerCollector(Collector):
         yield "quorate_rejected_frames", frames, "Messages from other peers that were dropped because they are invalid"
 
     def _http_gauges(self) -> Iterator[Reading]:
-        service, admission, waiting = self.service, self.service.admission, self.service.waiters.waiting
+        service = self.service
+        admission = self.service.admission
+        waiting = self.service.waiters.waiting
         yield "quorate_http_connections", len(self.limiter), "Open HTTP connections"
         yield "quorate_http_pending_connections", self.limiter.pending, "Open connections without a complete request"
         yield (
@@ -260,7 +266,8 @@ class PeerCollector(Collector):
         yield "quorate_admission_body_bytes", admission.body_bytes, "Size of the large request bodies in memory"
 
     def _cluster_gauges(self, status: PeerStatus) -> Iterator[Reading]:
-        peer, island = self.service.peer, self.service.peer.island
+        peer = self.service.peer
+        island = self.service.peer.island
         yield "quorate_is_leader", status.leader == status.peer, "Whether this peer is the leader"
         yield "quorate_has_leader", status.leader is not None, "Whether this peer knows a leader"
         yield "quorate_raft_term", status.term, "Current Raft term"
@@ -344,7 +351,9 @@ class PeerCollector(Collector):
         yield GaugeMetricFamily("quorate_dropped_signals", description, machine.count_dropped_signals())
 
     def _retention(self) -> Iterator[Metric]:
-        peer, machine, pools = self.service.peer, self.service.peer.machine, retention.POOL_NAMES
+        peer = self.service.peer
+        machine = self.service.peer.machine
+        pools = retention.POOL_NAMES
         ratios = {(pools[each.is_failure], each.limit): each.ratio for each in retention.list_capacities(machine)}
         description = "Usage of each limit at which a pool of the history expires tasks early, from 0 to 1"
         yield build_gauge("quorate_retention_usage_ratio", description, ["pool", "limit"], ratios)
@@ -352,7 +361,8 @@ class PeerCollector(Collector):
         counts["conflicts"] = machine.conflicts_expired_early
         description = "Finished tasks, idempotency keys and resolved conflicts that a limit has expired early"
         yield build_counter("quorate_expired_early", description, "pool", counts)
-        times_s, origin_ms = dict.fromkeys(pools.values(), 0.0), peer.wall_ms() - peer.replica.cluster_time.age()
+        times_s = dict.fromkeys(pools.values(), 0.0)
+        origin_ms = peer.wall_ms() - peer.replica.cluster_time.age()
         for share in reversed(retention.list_early_expiries(machine)):
             times_s[pools[share.is_failure]] = (origin_ms + share.expired_early_age) / 1000
         description = "Unix time of the latest early expiry in each pool; 0 if there was none within the retention"
@@ -361,7 +371,8 @@ class PeerCollector(Collector):
         yield GaugeMetricFamily("quorate_history_rows_lost", description, retention.count_lost_rows(peer.replica))
 
     def _peers(self) -> Iterator[Metric]:
-        machine, loads = self.service.peer.machine, self.service.peer.replica.peer_loads
+        machine = self.service.peer.machine
+        loads = self.service.peer.replica.peer_loads
         gauge = partial(GaugeMetricFamily, labels=["peer"])
         running = gauge("quorate_attempts_running", "Running attempts on each live peer")
         slots = gauge("quorate_attempt_slots", "Worker slots of each live peer")
@@ -373,7 +384,8 @@ class PeerCollector(Collector):
         capacity = gauge("quorate_resource", "Resource capacity of each live peer")
         held = gauge("quorate_resource_held", "Resources reserved by running attempts on each peer")
         for peer, session in machine.sessions.items():
-            load, holds = loads.get(peer, NO_LOAD), machine.held_by(peer)
+            load = loads.get(peer, NO_LOAD)
+            holds = machine.held_by(peer)
             for name, amount in session.info.resources.items():
                 capacity.add_metric([peer, name], amount / SCALE)
                 held.add_metric([peer, name], holds.get(name, 0) / SCALE)

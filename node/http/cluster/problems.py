@@ -48,7 +48,8 @@ _KIND_BY_BLOCKING_REASON: Final = {
 
 def find_problems(service: HttpService, caller: Caller, namespace: str | None) -> list[HealthProblemInfo]:
     """Return the problems of a namespace, or of all if it is None, and those of the cluster that the caller may see."""
-    status, machine = service.peer.status(), service.peer.machine
+    status = service.peer.status()
+    machine = service.peer.machine
     no_quorum = "no_quorum", f"Peer {status.peer} has no contact with a leader, so it cannot commit any changes."
     findings = [
         *(() if status.checks["quorum"].ok else [no_quorum]),
@@ -121,7 +122,8 @@ def _check_host(service: HttpService, status: PeerStatus) -> Iterator[Finding]:
             when = f"on {expires_at:%Y-%m-%d}" + ("" if days > 0 else ", unless the peer's clock is wrong")
             yield "certificate_expiring", f"A certificate of peer {status.peer} {verb} {when}."
     yield from _check_files(service, status)
-    incidents, period = service.monitor.recent_incidents(), f"in the last {RECENT_S // 60} minutes"
+    incidents = service.monitor.recent_incidents()
+    period = f"in the last {RECENT_S // 60} minutes"
     if incidents.worker_restarts:
         yield "workers_restarting", f"Peer {status.peer} lost {_count(incidents.worker_restarts, 'worker')} {period}."
     if incidents.rejections:

@@ -85,7 +85,8 @@ async def exchange_revocations(service: HttpService, request: HttpRequest) -> Re
 
 
 def _token_revocation(service: HttpService, token: str) -> Revocation:
-    tokens, now_ms = service.settings.tokens, service.peer.wall_ms()
+    tokens = service.settings.tokens
+    now_ms = service.peer.wall_ms()
     if len(token) == HASH_LENGTH:
         return Revocation("token", token, tokens.get(token, ""), now_ms)
     for digest, name in tokens.items():

@@ -77,7 +77,8 @@ async def acquire(service: HttpService, request: HttpRequest, query: api.LockQue
         result = await _wait(service, request, owner, request_id, request.queue_wait_s(body.wait))
         fences = {} if result is None else require_fences(service, request_id, result, command)
     coordination = service.peer.machine.coordination
-    tickets, session = coordination.tickets_of(request_id), coordination.sessions.get(owner.session)
+    tickets = coordination.tickets_of(request_id)
+    session = coordination.sessions.get(owner.session)
     if session is None or not (fences or tickets):
         raise no_session(owner.session)
     if not fences:
@@ -131,7 +132,8 @@ async def _wait(
     service: HttpService, request: HttpRequest, owner: ResolvedOwner, request_id: int, wait_s: float
 ) -> WaitResult | None:
     """Return the result of a queued request, or None if it has none after `wait_s`. Renew an implicit session."""
-    now, session = asyncio.get_running_loop().time, service.peer.machine.coordination.sessions.get(owner.session)
+    now = asyncio.get_running_loop().time
+    session = service.peer.machine.coordination.sessions.get(owner.session)
     deadline = now() + wait_s
     interval_s = session.ttl_ms / 1000 * RENEWAL_FRACTION if session and owner.has_implicit_session else math.inf
     while True:
@@ -203,7 +205,8 @@ class _BatchAcquisition:
 
     async def submit(self, items: Sequence[BatchItemRequest]) -> None:
         """Propose the batch's lock requests to the cluster, and return once each is granted, queued or rejected."""
-        commands, new = list[Acquire](), list[Acquire]()
+        commands = list[Acquire]()
+        new = list[Acquire]()
         for item in items:
             try:
                 commands.append(self._parse(item))
@@ -211,7 +214,9 @@ class _BatchAcquisition:
                 self.reject(item.key, forbidden(denial))
             except ProblemError as problem:
                 self.reject(item.key, problem)
-        peer, gateway, timeout_s = self.service.peer, self.service.gateway, self.request.timeout_s()
+        peer = self.service.peer
+        gateway = self.service.gateway
+        timeout_s = self.request.timeout_s()
         if any(map(peer.machine.coordination.waiting_request, commands)):
             # A repeated request needs no log entry. The read confirms that this peer still has quorum.
             await gateway.read_index(timeout_s)
@@ -230,7 +235,8 @@ class _BatchAcquisition:
         if body.session is not None or body.ttl is not None:
             detail = "all requests in a batch use the session in the URL; remove `session` and `ttl` from the request"
             raise invalid_field("session", detail)
-        address, owner = (item.kind, item.namespace, item.name), (self.request.path_param, body.owner or "")
+        address = (item.kind, item.namespace, item.name)
+        owner = (self.request.path_param, body.owner or "")
         return build_acquire(address, body, options, owner, item.key, self.request.principal)
 
     def _on_outcome(self, command: Acquire, outcome: Outcome) -> None:
@@ -284,7 +290,8 @@ class _BatchAcquisition:
         return response
 
     def _drain(self) -> bytes:
-        data, self._lines = b"".join(self._lines), []
+        data = b"".join(self._lines)
+        self._lines = []
         return data
 
     def close(self) -> None:

@@ -117,11 +117,14 @@ async def _propose_and_wait(
     outcome = await service.gateway.try_propose(command, request.timeout_s())
     if not isinstance(outcome, Done):
         raise problem_from_outcome(outcome)
-    number, state, detail = int(outcome.value[0]), outcome.value[1], str(outcome.detail)
+    number = int(outcome.value[0])
+    state = outcome.value[1]
+    detail = str(outcome.detail)
     if state == "open":
         result = await service.waiters.wait_for_result(number, request.queue_wait_s(timeout_s))
         if result is not None:
-            state, detail = result.kind, result.detail
+            state = result.kind
+            detail = result.detail
     if state not in ("passed", "open"):
         raise ProblemError(409, state, f"barrier {command.name!r} failed: {detail}")
     record = service.peer.machine.coordination.generations.get(number)

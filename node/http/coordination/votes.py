@@ -40,7 +40,9 @@ async def propose(service: HttpService, request: HttpRequest, body: ProposalRequ
             f"the quorum {body.quorum} can never be reached, because all voters together have only {total} votes",
         )
     voters = tuple([Voter(voter, weight, voter in body.veto) for voter, weight in sorted(body.voters.items())])
-    value, timeout_ms, retention_ms = encode_value(body.value), round(body.timeout * 1000), round(body.retention * 1000)
+    value = encode_value(body.value)
+    timeout_ms = round(body.timeout * 1000)
+    retention_ms = round(body.retention * 1000)
     command = OpenVote(
         namespace, name, value, voters, body.rule, body.quorum or 0, timeout_ms, retention_ms, request.principal
     )
@@ -63,7 +65,8 @@ async def close(service: HttpService, request: HttpRequest) -> VoteInfo:
 async def _apply_and_respond(service: HttpService, request: HttpRequest, command: Command) -> VoteInfo:
     """Commit a change to a vote and respond with its state. With `Prefer: wait`, first wait until it is decided."""
     value = await service.gateway.propose(command, request.timeout_s())
-    number, wait_s = int(value[0]), request.preferred_wait_s()
+    number = int(value[0])
+    wait_s = request.preferred_wait_s()
     if wait_s and value[1] == OPEN:
         await service.waiters.wait_for_result(number, request.clamp_wait_s(wait_s))
     return _render_vote(service, service.peer.machine.coordination.votes.get(number))
@@ -78,14 +81,17 @@ async def get_vote(service: HttpService, request: HttpRequest, query: VoteQuery)
     if vote is not None and vote.state == OPEN and wait_s:
         service.waiters.require_capacity(1)
         await service.waiters.wait_for_result(vote.number, request.clamp_wait_s(wait_s))
-        vote, request.index = coordination.votes.get(vote.number), service.peer.machine.index
+        vote = coordination.votes.get(vote.number)
+        request.index = service.peer.machine.index
     return _render_vote(service, vote)
 
 
 @route(api.LIST_VOTES)
 async def list_votes(service: HttpService, _request: HttpRequest, query: PrefixQuery) -> VoteListInfo:
-    namespace, prefix = query.namespace, query.prefix
-    limit, after = query.limit, decode_name_cursor(query.cursor)
+    namespace = query.namespace
+    prefix = query.prefix
+    limit = query.limit
+    after = decode_name_cursor(query.cursor)
     coordination = service.peer.machine.coordination
     found = list(islice(coordination.addresses("vote", namespace, prefix, (namespace, after)), limit + 1))
     page = [_render_vote(service, coordination.vote(*address[1:])) for address in found[:limit]]

@@ -99,7 +99,9 @@ async def forward_blobs(service: HttpService, request: HttpRequest, shard: str) 
 
 async def relay(service: HttpService, request: HttpRequest, shard: str, stream: ShardStream) -> web.StreamResponse:
     """Send the other shard's response to the caller. An error response is raised as `ProblemError`."""
-    status, received, own = stream.response.status, stream.response.headers, service.responses.common_headers
+    status = stream.response.status
+    received = stream.response.headers
+    own = service.responses.common_headers
     # Keep the other shard's headers, except those by which a client tracks the peer that it has contacted.
     headers = {name: value for name, value in received.items() if name.lower() not in HOP_HEADERS}
     headers |= {name: own[name] for name in (MEMBERS_HEADER, SHARD_MAP_HEADER)} | {FORWARDED_HEADER: service.peer.id}

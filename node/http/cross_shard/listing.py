@@ -106,9 +106,12 @@ class _PageMerger:
     """Builds one merged page."""
 
     def __init__(self, listing: _Listing, service: HttpService, request: HttpRequest) -> None:
-        self._listing, self._service, self._request = listing, service, request
+        self._listing = listing
+        self._service = service
+        self._request = request
         query = cast(PageQuery, authorize_query(listing.endpoint, request))
-        self._limit, self._is_stale = query.limit, query.consistency == "stale"
+        self._limit = query.limit
+        self._is_stale = query.consistency == "stale"
         self._names = {derive_tag(name): name for name in select_shards(service, request.caller)}
         self._cursor = self._decode_cursor(query.cursor)
         self._deadline = asyncio.get_running_loop().time() + request.timeout_s() * TIMEOUT_SHARE
@@ -122,7 +125,8 @@ class _PageMerger:
         self._needs_total = getattr(query, "total", False) and query.cursor is None
 
     async def respond(self) -> web.Response:
-        cursor, service = self._cursor, self._service
+        cursor = self._cursor
+        service = self._service
         for error in await asyncio.gather(*map(self._add_shard, list(cursor.positions)), return_exceptions=True):
             if error is not None:
                 raise error
@@ -186,7 +190,9 @@ class _PageMerger:
         self._cursor.missing[tag] = state
 
     async def _fetch_page(self, tag: str) -> bytes:
-        listing, service, position = self._listing, self._service, self._cursor.positions[tag]
+        listing = self._listing
+        service = self._service
+        position = self._cursor.positions[tag]
         query = {name: value for name, value in self._request.query.items() if name != "cursor"}
         if listing.position_cursor is not None and position:
             query["cursor"] = listing.position_cursor(position)
@@ -226,7 +232,9 @@ class _PageMerger:
             for item, position in zip(items, positions, strict=True)
         )
         key = attrgetter(*(("fields.submitted_at", "tag") if is_newest_first else ("fields.namespace", "fields.name")))
-        merged, self._rows, size_bytes = heapq.merge(self._rows, rows, key=key, reverse=is_newest_first), [], 0
+        merged = heapq.merge(self._rows, rows, key=key, reverse=is_newest_first)
+        self._rows = []
+        size_bytes = 0
         for row in merged:
             self._rows.append(row)
             size_bytes += len(row.body)

@@ -43,7 +43,8 @@ def spans_shards(service: HttpService, request: HttpRequest) -> bool:
 
 def select_shards(service: HttpService, caller: Caller) -> list[str]:
     """Return this peer's shard and those that hold a namespace of the caller."""
-    shard_map, namespaces = service.shards.map, caller.permissions.namespaces
+    shard_map = service.shards.map
+    namespaces = caller.permissions.namespaces
     return sorted(
         {service.shards.local, *(shard_map.names if namespaces is None else map(shard_map.shard_of, namespaces))}
     )
@@ -52,7 +53,8 @@ def select_shards(service: HttpService, caller: Caller) -> list[str]:
 async def fetch_statuses(service: HttpService, request: HttpRequest, names: Iterable[str]) -> list[ShardStatusInfo]:
     """Return the status of the named shards, without what the caller may not see."""
     statuses = await asyncio.gather(*(fetch_status(service, name) for name in names))
-    allowed, shard_of = request.caller.permissions.namespaces, service.shards.map.shard_of
+    allowed = request.caller.permissions.namespaces
+    shard_of = service.shards.map.shard_of
     if allowed is None:
         return statuses
     return [
@@ -73,11 +75,13 @@ async def fetch_status(service: HttpService, name: str) -> ShardStatusInfo:
 
 async def _probe(service: HttpService, name: str) -> ShardStatusInfo:
     """Query one peer after another until one has a quorum. A frozen or isolated peer does not represent its shard."""
-    client, loop = service.shards.client, asyncio.get_running_loop()
+    client = service.shards.client
+    loop = asyncio.get_running_loop()
     peers = [peer.id for peer in service.shards.settings.peers.get(name, ())]
     detail = f"no peer responded to peer {service.peer.id}"
     best = ShardStatusInfo(name, "unreachable", detail, peers=peers, namespaces=_list_namespaces(service, name))
-    urls, deadline = client.peers_of(name), loop.time() + PROBE_TIMEOUT_S
+    urls = client.peers_of(name)
+    deadline = loop.time() + PROBE_TIMEOUT_S
     # The delay leaves time to get past a minority that does not respond.
     delay_s = PROBE_TIMEOUT_S / (len(urls) // 2 + 2)
     pending: dict[asyncio.Task[ShardStatusInfo | None], str] = {}
@@ -114,7 +118,9 @@ async def _fetch_from_peer(client: ShardClient, shard: str, url: str) -> ShardSt
 
 
 def _describe_local_shard(service: HttpService) -> ShardStatusInfo:
-    status, machine, name = service.peer.status(), service.peer.machine, service.shards.local
+    status = service.peer.status()
+    machine = service.peer.machine
+    name = service.shards.local
     quorum = status.checks["quorum"]
     tasks: Counter[State] = Counter()
     for counts in machine.counts().values():
@@ -144,7 +150,8 @@ def _list_namespaces(service: HttpService, shard: str, in_use: Iterable[str] = (
 
 @route(api.MAP)
 async def get_map(service: HttpService, request: HttpRequest) -> ShardMapInfo:
-    shards, allowed = service.shards, request.caller.permissions.namespaces
+    shards = service.shards
+    allowed = request.caller.permissions.namespaces
     if not shards.enabled:
         return ShardMapInfo(service.peer.cluster)
     shard_map = shards.map

@@ -66,7 +66,8 @@ async def forward_wait(
     client: ShardClient, request: HttpRequest, shard: str, ids: Sequence[TaskId], wait_s: float
 ) -> AsyncGenerator[list[bytes], None]:
     """Wait for tasks of another shard, and yield one response line for each, also if that shard is unreachable."""
-    remaining, has_deadline = dict.fromkeys(ids), "Quorate-Timeout" in request.headers
+    remaining = dict.fromkeys(ids)
+    has_deadline = "Quorate-Timeout" in request.headers
     outgoing = ShardRequest(
         method=api.WAIT.method,
         target=api.WAIT.path,

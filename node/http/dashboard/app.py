@@ -196,7 +196,8 @@ class Dashboard:
             return await api.download(query.get("id", "-"))
         caller = identify(self._service.settings.principals, principal)
         shards = self._service.shards
-        local_api, shard_map = api.for_shard(shards.local), shards.map if shards.enabled else None
+        local_api = api.for_shard(shards.local)
+        shard_map = shards.map if shards.enabled else None
         status = await local_api.get(cluster.STATUS)
         request = PageRequest(api, caller, local_api, status.peer, status, query, form, self._now(), shard_map)
         frame.update(request=request, namespaces=await _list_namespaces(request))
@@ -211,7 +212,8 @@ class Dashboard:
 
     async def _run_sharded(self, method: str, name: str, request: PageRequest, frame: Frame) -> View | Redirect:
         """Select the shard of a page, and add the other shards to the variables that all pages share."""
-        shard_map, is_scoped = self._service.shards.map, request.caller.is_namespace_scoped
+        shard_map = self._service.shards.map
+        is_scoped = request.caller.is_namespace_scoped
         request = replace(request, shard=_select_shard(name, request, shard_map))
         running = self._run_handler(method, name, request, frame)
         try:

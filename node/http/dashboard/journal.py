@@ -87,7 +87,8 @@ async def fetch_journal(request: PageRequest, task: TaskInfo, length: int) -> Jo
 async def _read_entries(api: ApiClient, task_id: str, length: int, before: int) -> list[_Entry]:
     """Return the end of a journal, which includes more than `ROWS` rows before the entry `before` if there are any."""
     entries: list[_Entry] = []
-    end, rows = length, 0
+    end = length
+    rows = 0
     while end and rows <= ROWS:
         start = max(0, end - min(4 * ROWS + len(entries), MAX_PAGE_SIZE))
         chunk: list[_Entry] = []
@@ -97,7 +98,8 @@ async def _read_entries(api: ApiClient, task_id: str, length: int, before: int) 
                 return []  # The workflow has just restarted, or its journal was removed.
             chunk += page.entries
             await asyncio.sleep(0)  # A local request never yields to the peer's other work.
-        entries[:0], end = chunk, start
+        entries[:0] = chunk
+        end = start
         rows += sum(entry.event in _ROW_EVENTS and entry.kind != "signal" and entry.number < before for entry in chunk)
     return entries
 
@@ -113,13 +115,15 @@ def _list_rows(entries: Sequence[_Entry], now: datetime) -> list[Row]:
             start = resumed_at if resumed_at and entry.kind in ("step", "timer") else entry.at
             row = rows[entry.number] = calls[entry.call] = Row(entry, start, None, "pending")
             if entry.kind == "detached":
-                row.end, row.outcome = start, "submitted"
+                row.end = start
+                row.outcome = "submitted"
             elif entry.due is not None:
                 row.end, row.outcome = (max(start, entry.due), "elapsed") if entry.due <= now else (None, "waiting")
         elif entry.event in _ROW_EVENTS:
             rows[entry.number] = Row(entry, entry.at, entry.at, "received" if entry.event == "signalled" else "")
         elif entry.position in rows:
-            rows[entry.position].outcome, rows[entry.position].last = _name_answer(entry), entry
+            rows[entry.position].outcome = _name_answer(entry)
+            rows[entry.position].last = entry
         elif entry.event == "observed" and entry.kind == "signal" and int(entry.name) in rows:
             signal = rows[int(entry.name)]
             signal.read_by = signal.read_by or entry.number
@@ -180,7 +184,8 @@ def _apply(row: Row, entry: _Entry) -> None:
     row.last = entry
     row.errors += [entry.error] if entry.error else []
     if entry.retry_s is None:
-        row.end, row.outcome = entry.at, entry.outcome or ""
+        row.end = entry.at
+        row.outcome = entry.outcome or ""
     else:
         row.outcome = "retrying" if entry.error else "snoozed"
 

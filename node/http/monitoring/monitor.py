@@ -54,7 +54,8 @@ class Monitor:
         self._incidents = deque([Incidents(0, 0)], maxlen=round(RECENT_S / SAMPLE_INTERVAL_S))
 
     def sample_if_due(self, status: PeerStatus) -> None:
-        peer, now = self._peer, self._peer.now()
+        peer = self._peer
+        now = self._peer.now()
         if now < self._next_sample_at:
             return
         self._next_sample_at = now + SAMPLE_INTERVAL_S * 0.99  # The caller's timer may fire slightly early.
@@ -68,7 +69,8 @@ class Monitor:
 
     def recent_incidents(self) -> Incidents:
         """Count the incidents of the last `RECENT_S` seconds."""
-        now, before = self._count_incidents(), self._incidents[0]
+        now = self._count_incidents()
+        before = self._incidents[0]
         return Incidents(now.worker_restarts - before.worker_restarts, now.rejections - before.rejections)
 
     def _count_incidents(self) -> Incidents:
@@ -77,7 +79,8 @@ class Monitor:
 
 def describe_clock_problem(peer: Peer) -> str:
     """Return why the time of this peer's host is implausible, or "" if it is not."""
-    host_ms, cluster_ms = peer.ports.clock.wall_ms(), peer.wall_ms()
+    host_ms = peer.ports.clock.wall_ms()
+    cluster_ms = peer.wall_ms()
     if host_ms >= EARLIEST_PLAUSIBLE_MS and abs(host_ms - cluster_ms) <= peer.replica.cluster_time.tolerance_ms:
         return ""
     reading = f"The clock of peer {peer.id} shows {format_rfc3339(host_ms)}"

@@ -50,10 +50,13 @@ def list_capacities(machine: StateMachine) -> list[Capacity]:
         return lambda: {s.namespace: getattr(s, field) for s in shares if s.is_failure == is_failure and s.blocks}
 
     def of_blobs(is_failure: bool) -> Capacity:
-        pool, budget = machine.blobs.pool_of(is_failure), machine.history_blob_budget(is_failure)
+        pool = machine.blobs.pool_of(is_failure)
+        budget = machine.history_blob_budget(is_failure)
         return Capacity(is_failure, "blob_bytes", pool.size_bytes, budget, lambda: pool.namespace_bytes)
 
-    limits, ordinary, failures = machine.limits, machine.history.ordinary, machine.history.failures
+    limits = machine.limits
+    ordinary = machine.history.ordinary
+    failures = machine.history.failures
     return [
         Capacity(True, "failure_bytes", failures.size_bytes, limits.failure_bytes, by_share(True, "size_bytes")),
         of_blobs(is_failure=True),
@@ -107,7 +110,8 @@ def describe_retention(replica: Replica, namespaces: Collection[str] | None) -> 
 
 def _describe_risk(capacity: Capacity, namespaces: Collection[str] | None) -> str:
     """Describe a limit that is nearly reached, or return "" if the namespaces are well within their fair share."""
-    usage, contents = capacity.by_namespace(), _CONTENTS[capacity.is_failure]
+    usage = capacity.by_namespace()
+    contents = _CONTENTS[capacity.is_failure]
     setting = f"`limits.{capacity.limit}`"
     # Large values of unfinished tasks and of the other pool count towards the same setting.
     limit = f"their part of {setting}" if capacity.limit == "blob_bytes" else setting
@@ -138,7 +142,8 @@ class RetentionLog:
             self._unlogged[key] += expiry.count
 
     def write_if_due(self, replica: Replica) -> None:
-        now, lost_rows = replica.now(), replica.backfill.lost_rows - self._logged_lost_rows
+        now = replica.now()
+        lost_rows = replica.backfill.lost_rows - self._logged_lost_rows
         conflicts = max(0, replica.machine.conflicts_expired_early - self._logged_conflicts)
         self._warn(replica.machine, now)
         if not (self._unlogged or lost_rows or conflicts) or now < self._next_at:
@@ -153,7 +158,8 @@ class RetentionLog:
             hint = "the oldest resolved conflicts have made room for new ones"
             log.warning("conflicts_expired_early", total=self._logged_conflicts, hint=hint)
         for (is_failure, namespace, limit), count in self._unlogged.items():
-            pool, hint = POOL_NAMES[is_failure], f"raise limits.{limit} to keep them for their whole retention"
+            pool = POOL_NAMES[is_failure]
+            hint = f"raise limits.{limit} to keep them for their whole retention"
             log.warning("expired_early", pool=pool, namespace=namespace, count=count, limit=limit, hint=hint)
         self._unlogged.clear()
 
@@ -163,5 +169,6 @@ class RetentionLog:
             if capacity.ratio < WARNING_RATIO or now < self._warn_at.get(key, now):
                 continue
             self._warn_at[key] = now + REPORT_MS / 1000
-            pool, hint = POOL_NAMES[capacity.is_failure], f"raise limits.{capacity.limit} before rows expire early"
+            pool = POOL_NAMES[capacity.is_failure]
+            hint = f"raise limits.{capacity.limit} before rows expire early"
             log.warning("retention_at_risk", pool=pool, used=f"{capacity.ratio:.0%}", limit=capacity.limit, hint=hint)

@@ -117,9 +117,11 @@ class TaskStatistics:
         machine = self._machine()
         if not self._depths:  # The depth before the first entry is unknown.
             self._depths = {name: _measure_depth(machine, name) for name in (None, *machine.live_namespaces)}
-        depths, (ready, running, deferred) = self._depths, self._depths[None]
+        depths = self._depths
+        (ready, running, deferred) = self._depths[None]
         for name in changed:
-            old, new = depths.pop(name, _EMPTY), _measure_depth(machine, name)
+            old = depths.pop(name, _EMPTY)
+            new = _measure_depth(machine, name)
             if new != _EMPTY:
                 depths[name] = new
             self._raise_peak(name, old, new)
@@ -139,13 +141,16 @@ class TaskStatistics:
         The activity of the last `stale_s` seconds is unknown, because the peer has had no contact with a leader.
         """
         self._flush()
-        now_ms, step_ms = self._wall_ms(), STEPS_MS[window]
+        now_ms = self._wall_ms()
+        step_ms = STEPS_MS[window]
         series = self._cluster if namespace is None else self._namespaces.get(namespace)
         series = series or _Series(self._dropped_until_ms)
         current_ms = now_ms - now_ms % step_ms
         since_ms = min(now_ms, max(series.since_ms, self._cluster.since_ms, current_ms - INTERVALS * step_ms))
         known_ms = round(max(now_ms - stale_s * 1000, min(now_ms, self._next_stamp >> 16), since_ms))
-        empty, counters, infos = _Interval(), [], []
+        empty = _Interval()
+        counters = []
+        infos = []
         depth = current = _measure_depth(self._machine(), namespace)
         peaks = []
         for start_ms in reversed(range(since_ms - since_ms % step_ms, current_ms + 1, step_ms)):
@@ -244,7 +249,8 @@ def _estimate_percentiles(bins: Sequence[int]) -> PercentilesInfo | None:
     for quantile in (0.5, 0.95, 0.99):
         rank = quantile * cumulative[-1]
         position = bisect_left(cumulative, rank)
-        lower, upper = _BOUNDS_MS[position], _BOUNDS_MS[min(position + 1, len(bins) - 1)]
+        lower = _BOUNDS_MS[position]
+        upper = _BOUNDS_MS[min(position + 1, len(bins) - 1)]
         seconds.append(round((upper - (upper - lower) * (cumulative[position] - rank) / bins[position]) / 1000, 4))
     return PercentilesInfo(*seconds)
 

@@ -38,7 +38,8 @@ _PREFIX: Final = re.compile(r"[A-Za-z0-9_.:-]{0,200}", re.ASCII)
 
 @route(api.GET)
 async def get_value(service: HttpService, request: HttpRequest, query: NamespaceReadQuery) -> KeyValueInfo:
-    namespace, key = query.namespace, request.path_param
+    namespace = query.namespace
+    key = request.path_param
     found = service.peer.machine.kv.value(namespace, key)
     if found is None:
         raise not_found("key", f"key {key!r} not found in namespace {namespace!r}")
@@ -48,10 +49,12 @@ async def get_value(service: HttpService, request: HttpRequest, query: Namespace
 
 @route(api.LIST)
 async def list_values(service: HttpService, _request: HttpRequest, query: PrefixQuery) -> KeyValueListInfo:
-    namespace, prefix = query.namespace, query.prefix
+    namespace = query.namespace
+    prefix = query.prefix
     if not _PREFIX.fullmatch(prefix):
         raise invalid_field("prefix", f"invalid prefix {prefix[:100]!r}; a key consists of {KEY_DESCRIPTION}")
-    limit, after = query.limit, decode_name_cursor(query.cursor)
+    limit = query.limit
+    after = decode_name_cursor(query.cursor)
     if after and not KEY_PATTERN.fullmatch(after):
         raise invalid_cursor()
     found = service.peer.machine.kv.values(namespace, prefix, after, limit + 1)
@@ -62,7 +65,9 @@ async def list_values(service: HttpService, _request: HttpRequest, query: Prefix
 
 @route(api.PUT)
 async def put_value(service: HttpService, request: HttpRequest, query: PutValueQuery) -> KeyVersionInfo:
-    namespace, key, expect = query.namespace, request.path_param, expected_version(request)
+    namespace = query.namespace
+    key = request.path_param
+    expect = expected_version(request)
     ttl_ms = round(query.ttl * 1_000)
     value = _normalize_value(await request.json_body(), service.peer.machine.limits.kv_value_bytes)
     session = await authorize_session(service, request, query.session) if query.session else ""
@@ -75,7 +80,8 @@ async def put_value(service: HttpService, request: HttpRequest, query: PutValueQ
 @route(api.DELETE)
 async def delete_value(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> None:
     """Delete a key. This also succeeds if the key does not exist."""
-    namespace, key = query.namespace, request.path_param
+    namespace = query.namespace
+    key = request.path_param
     await _propose_change(service, request, DeleteValue(namespace, key, expected_version(request)))
 
 
@@ -84,7 +90,8 @@ async def increment(
     service: HttpService, request: HttpRequest, query: NamespaceQuery, body: IncrementRequest
 ) -> CounterInfo:
     """Increment a counter, at most once per idempotency key."""
-    namespace, key = query.namespace, request.path_param
+    namespace = query.namespace
+    key = request.path_param
     version, number = await _propose_change(service, request, IncrementValue(namespace, key, body.delta))
     return CounterInfo(namespace, key, int(number), int(version))
 
@@ -108,7 +115,8 @@ async def propose_conditional(service: HttpService, request: HttpRequest, comman
 def expected_version(request: HttpRequest) -> int | None:
     """Parse `If-Match` and `If-None-Match`. Return the version, 0 for "must not exist", or None for no condition."""
     headers = request.headers
-    match, none_match = headers.get("If-Match"), headers.get("If-None-Match")
+    match = headers.get("If-Match")
+    none_match = headers.get("If-None-Match")
     if none_match is not None:
         if none_match.strip() != "*" or match is not None:
             raise invalid_field("If-None-Match", "If-None-Match supports only `*` and cannot be combined with If-Match")
@@ -140,5 +148,6 @@ def _normalize_value(body: bytes, limit: int) -> bytes:
 
 
 def _render_entry(entry: KvRecord) -> KeyValueInfo:
-    value, at = msgspec.Raw(entry.value), format_hlc(entry.stamp)
+    value = msgspec.Raw(entry.value)
+    at = format_hlc(entry.stamp)
     return copy_fields(KeyValueInfo, entry, value=value, at=at, task=entry.task or None)

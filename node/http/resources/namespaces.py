@@ -91,9 +91,11 @@ def render_namespace(name: str, machine: StateMachine) -> NamespaceInfo:
 
 @route(api.LIST_QUEUES, merge_shards("queues"))
 async def list_queues(service: HttpService, _request: HttpRequest, query: FilteredPageQuery) -> QueueListInfo:
-    limit, after = query.limit, decode_address_cursor(query.cursor)
+    limit = query.limit
+    after = decode_address_cursor(query.cursor)
     machine = service.peer.machine
-    found, oldest = machine.queues.addresses(query.namespace, after, limit + 1), machine.queues.oldest_ready()
+    found = machine.queues.addresses(query.namespace, after, limit + 1)
+    oldest = machine.queues.oldest_ready()
     page = [_render_queue(machine, address, oldest.get(address)) for address in found[:limit]]
     cursor = encode_address_cursor(*found[limit - 1]) if len(found) > limit else None
     return QueueListInfo(page, cursor)

@@ -92,7 +92,8 @@ def _check_target(service: HttpService, request: HttpRequest, kind: PauseScope, 
 
 @route(api.LIST_BREAKERS)
 async def list_breakers(service: HttpService, _request: HttpRequest) -> BreakerListInfo:
-    machine, elapsed = service.peer.machine, service.peer.replica.cluster_time.elapsed()
+    machine = service.peer.machine
+    elapsed = service.peer.replica.cluster_time.elapsed()
     breakers = [breaker for _, breaker in sorted(machine.breakers.items()) if breaker.kind != "peers"]
     return BreakerListInfo([render_breaker(breaker, elapsed) for breaker in breakers])
 

@@ -113,14 +113,16 @@ def _render_side(side: ConflictSide) -> ConflictSideInfo:
 async def list_reconciliations(
     service: HttpService, _request: HttpRequest, query: ReconciliationQuery
 ) -> ReconciliationListInfo:
-    peer, phase = query.peer, query.phase
+    peer = query.peer
+    phase = query.phase
 
     def matches(record: ReconciliationRecord) -> bool:
         return peer in (None, record.episode.peer) and phase in (None, _current_phase(record))
 
     records = service.peer.machine.reconciliation
     page, cursor = await _paginate(service, records.episodes(decode_number_cursor(query.cursor)), matches, query.limit)
-    pending, error = service.peer.island.offline_log.pending_upload, service.peer.uploader.last_rejection or None
+    pending = service.peer.island.offline_log.pending_upload
+    error = service.peer.uploader.last_rejection or None
     return ReconciliationListInfo([render_reconciliation(record) for record in page], cursor, pending, error)
 
 
@@ -135,7 +137,9 @@ async def get_reconciliation(service: HttpService, request: HttpRequest) -> Reco
 
 @route(api.LIST_CONFLICTS)
 async def list_conflicts(service: HttpService, _request: HttpRequest, query: ConflictQuery) -> ConflictListInfo:
-    phase, namespace, number = query.phase, query.namespace, query.reconciliation
+    phase = query.phase
+    namespace = query.namespace
+    number = query.reconciliation
     records = service.peer.machine.reconciliation
     episode = None if number is None else records.episode_by_number(number)
     if number is not None and episode is None:
@@ -161,7 +165,8 @@ async def get_conflict(service: HttpService, request: HttpRequest) -> ConflictIn
 
 @route(api.RESOLVE_CONFLICT)
 async def resolve_conflict(service: HttpService, request: HttpRequest, body: ResolveRequest) -> ConflictInfo:
-    timeout_s, number = request.timeout_s(), int(request.path_param)
+    timeout_s = request.timeout_s()
+    number = int(request.path_param)
     await service.gateway.read_index(timeout_s)
     _find_conflict(service, request, number)
     await service.gateway.propose(ResolveConflict(number, body.keep, request.principal), timeout_s)

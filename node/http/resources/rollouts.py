@@ -41,7 +41,8 @@ async def get_rollout(service: HttpService, request: HttpRequest) -> RolloutInfo
 
 @route(api.PUT)
 async def put_rollout(service: HttpService, request: HttpRequest, body: RolloutRequest) -> RolloutInfo:
-    name, rule = request.path_param, body.auto_rollback
+    name = request.path_param
+    rule = body.auto_rollback
     await service.gateway.read_index(request.timeout_s())  # The default for `old` depends on the current state.
     existing = service.peer.machine.rollouts.get(name)
     command = SetRollout(

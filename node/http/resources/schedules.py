@@ -65,7 +65,8 @@ The real deadline is computed each time the schedule creates a task.
 
 
 def render_schedule(schedule: ScheduleRecord, machine: StateMachine) -> ScheduleInfo:
-    spec, schedules = schedule.spec, machine.schedules
+    spec = schedule.spec
+    schedules = machine.schedules
     blocked = machine.holds.find_blocked(schedule, lambda namespace: namespace == schedule.namespace)
     return copy_fields(
         ScheduleInfo,
@@ -101,7 +102,8 @@ def _render_occurrence(rule: ScheduleRule, zone: tzinfo, at_ms: int) -> Occurren
 
 @route(api.LIST, merge_shards("schedules"))
 async def list_schedules(service: HttpService, _request: HttpRequest, query: ScheduleListQuery) -> ScheduleListInfo:
-    limit, after = query.limit, decode_address_cursor(query.cursor)
+    limit = query.limit
+    after = decode_address_cursor(query.cursor)
     schedules = service.peer.machine.schedules
     found = schedules.in_namespace(query.namespace or "")
     found = found[bisect_right(found, after, key=attrgetter("namespace", "name")) :]
@@ -124,7 +126,8 @@ async def get_schedule(service: HttpService, request: HttpRequest, query: Occurr
 
 @route(api.PUT)
 async def put_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> ScheduleInfo:
-    namespace, name = query.namespace, request.path_param
+    namespace = query.namespace
+    name = request.path_param
     body = decode(await read_large_body(service, request, namespace), ScheduleRequest)
     rule, zone = _parse_rule(service, body)
     window_ms = None if body.catch_up_window is None else round(body.catch_up_window * 1000)
@@ -172,7 +175,8 @@ async def delete_schedule(service: HttpService, request: HttpRequest, query: Nam
 
 @route(api.PAUSE)
 async def pause_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> ScheduleInfo:
-    namespace, name = query.namespace, request.path_param
+    namespace = query.namespace
+    name = request.path_param
     await service.gateway.propose(PauseSchedule(namespace, name), request.timeout_s())
     return _render_current(service, request, namespace)
 
@@ -180,7 +184,8 @@ async def pause_schedule(service: HttpService, request: HttpRequest, query: Name
 @route(api.RESUME)
 async def resume_schedule(service: HttpService, request: HttpRequest, query: NamespaceQuery) -> ScheduleInfo:
     """Resume a paused schedule. The runs that it missed while paused are skipped."""
-    namespace, name = query.namespace, request.path_param
+    namespace = query.namespace
+    name = request.path_param
     await service.gateway.read_index(request.timeout_s())
     schedule = _find(service, namespace, name)
     rule, zone = _parse_rule(service, schedule.spec)
@@ -195,7 +200,8 @@ async def trigger_schedule(
     service: HttpService, request: HttpRequest, query: NamespaceQuery, body: TriggerRequest
 ) -> TriggerInfo:
     """Run a schedule now. Repeating an idempotency key returns the same task."""
-    namespace, name = query.namespace, request.path_param
+    namespace = query.namespace
+    name = request.path_param
     trigger = TriggerSchedule(namespace, name, service.peer.new_id(), body.force)
     command = make_idempotent(request, trigger, f"/schedules/{namespace}/{name}")
     value = await service.gateway.propose(command, request.timeout_s())

@@ -220,7 +220,8 @@ class ShardClient:
 
     async def call(self, shard: str, endpoint: Endpoint[T], timeout_s: float, query: str = "", body: bytes = b"") -> T:
         """Call an endpoint as this peer."""
-        headers, target = {**self.credentials(None), "Content-Type": JSON}, endpoint.path + query
+        headers = {**self.credentials(None), "Content-Type": JSON}
+        target = endpoint.path + query
         request = ShardRequest(method=endpoint.method, target=target, headers=headers, body=body, timeout_s=timeout_s)
         return (await self.send(shard, request, endpoint.status)).decode(endpoint.response)
 

@@ -62,7 +62,8 @@ class PeerKeys:
 
     async def verify(self, headers: Mapping[str, str]) -> str:
         """Return the ID of the peer that sent a request, or raise `ProblemError` (401)."""
-        peer, digest = headers.get(FORWARDED_HEADER, ""), hash_token(headers.get(KEY_HEADER, ""))
+        peer = headers.get(FORWARDED_HEADER, "")
+        digest = hash_token(headers.get(KEY_HEADER, ""))
         if peer not in self._urls:
             raise untrusted_peer("the sender is not in this peer's cluster file")
         if self._hashes.get(peer) != digest:  # The sender has a new key after each restart.
@@ -72,7 +73,8 @@ class PeerKeys:
         return peer
 
     def _fetch(self, peer: str) -> "asyncio.Future[str]":
-        now, latest = asyncio.get_running_loop().time(), self._fetches.get(peer)
+        now = asyncio.get_running_loop().time()
+        latest = self._fetches.get(peer)
         if latest is None or (latest[1].done() and now - latest[0] >= REFETCH_INTERVAL_S):
             latest = self._fetches[peer] = now, asyncio.ensure_future(self._fetch_hash(self._urls[peer]))
         return latest[1]

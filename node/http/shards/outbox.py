@@ -87,7 +87,8 @@ class OutboxDelivery:
 
     async def _deliver_in_order(self, shard: str, entries: list[OutboxEntry]) -> bool:
         """Return whether all entries were delivered or permanently rejected."""
-        outbox, blocked = self.peer.outbox, set[str]()
+        outbox = self.peer.outbox
+        blocked = set[str]()
         for entry in entries:
             if entry.number not in outbox.remote or entry.number in outbox.sending_remote:
                 continue  # It was deleted, or the worker of its previous shard is still sending it.

@@ -110,7 +110,8 @@ class Ownership:
 
     def find(self, namespace: str) -> str | None:
         """Return the shard to send a request to, or None while this shard waits to give or receive the namespace."""
-        record, local = self.record, self.local
+        record = self.record
+        local = self.local
         wanted = self._wanted(namespace)
         if record is None:
             return None if wanted == local else wanted
@@ -147,7 +148,8 @@ class Ownership:
 
     def problems(self) -> list[str]:
         """Describe the differences between the cluster file and the log."""
-        record, file = self.record, self._settings.map
+        record = self.record
+        file = self._settings.map
         if record is None:
             return []
         if file is None:
@@ -181,7 +183,8 @@ class Ownership:
 
     def report(self) -> OwnershipInfo:
         """Return this shard's records for another shard. They are committed, so it is safe if they are outdated."""
-        record, shards = self.record, self._peer.machine.shards
+        record = self.record
+        shards = self._peer.machine.shards
         if record is None:
             raise no_quorum()
         owners = [OwnerInfo(*msgspec.structs.astuple(entry)) for entry in shards.owners.values()]
@@ -211,14 +214,16 @@ class Ownership:
         return entry.owner if entry is not None else "" if shards.local is None else shards.local.default
 
     def _wanted(self, namespace: str) -> str:
-        file, record = self._settings.map, self.record
+        file = self._settings.map
+        record = self.record
         if file is None:
             return self._recorded(namespace)
         return file.namespaces.get(namespace, file.default if record is None else record.default)
 
     def _is_file_outdated(self, namespace: str, *, even_if_listed: bool = False) -> bool:
         """Return whether the namespace was moved after this peer had read its file, as during a rolling restart."""
-        entry, file = self._peer.machine.shards.owners.get(namespace), self._settings.map
+        entry = self._peer.machine.shards.owners.get(namespace)
+        file = self._settings.map
         is_listed = file is not None and namespace in file.namespaces
         return entry is not None and entry.transferred_ms > self._started_ms and (even_if_listed or not is_listed)
 
@@ -235,7 +240,8 @@ class Ownership:
         if record is None or record is self._cached_for:
             return
         self._cached_for = record
-        file, owners = self._settings.map or ShardMap(record.name, (record.name,)), self._peer.machine.shards.owners
+        file = self._settings.map or ShardMap(record.name, (record.name,))
+        owners = self._peer.machine.shards.owners
         namespaces = {**file.namespaces, **{name: entry.owner for name, entry in owners.items()}}
         self._differences = sorted(name for name in namespaces if self._recorded(name) != self._wanted(name))
         self._occupied = {name: self._occupied[name] for name in self._differences if name in self._occupied}
@@ -248,7 +254,8 @@ class Ownership:
         return blake2b(msgspec.json.encode((self._map, self._settings.peers)), digest_size=8).hexdigest()
 
     def _describe(self, namespace: str) -> str:
-        owner, wanted = self._recorded(namespace), self._wanted(namespace)
+        owner = self._recorded(namespace)
+        wanted = self._wanted(namespace)
         if owner == wanted:
             return f"namespace {namespace!r} belongs to shard {owner!r}; the shard map of the sender is outdated"
         conflict = (
@@ -280,8 +287,10 @@ class Ownership:
 
     async def run(self) -> None:
         """Resolve differences until the task is cancelled, and log those that persist."""
-        loop, interval_s = asyncio.get_running_loop(), MIN_INTERVAL_S
-        agreed_at, logged = loop.time(), list[str]()
+        loop = asyncio.get_running_loop()
+        interval_s = MIN_INTERVAL_S
+        agreed_at = loop.time()
+        logged = list[str]()
         while True:
             before = self.record
             self._wakeup.clear()
@@ -289,7 +298,8 @@ class Ownership:
                 await self.resolve()
             problems = self.problems()
             if not problems:
-                agreed_at, logged = loop.time(), []
+                agreed_at = loop.time()
+                logged = []
             elif loop.time() - agreed_at >= REPORT_AFTER_S and problems != logged:
                 logged = problems
                 for problem in problems:
@@ -337,7 +347,8 @@ class Ownership:
         if record is None or self._peer.replica.retirement:
             return
         moves = {name: (self._recorded(name), self._wanted(name)) for name in self._movable()}
-        shards, self._suspects = self._suspects | self._mislisted, set()
+        shards = self._suspects | self._mislisted
+        self._suspects = set()
         shards |= {wanted if owner == record.name else owner for owner, wanted in moves.values()}
         is_serving = self._is_serving(record)
         if not is_serving:
@@ -423,7 +434,8 @@ class Ownership:
         return known is None or info.epoch > known.epoch
 
     async def _copy_owners(self, report: OwnershipInfo, latest: Mapping[str, int], groups: list[ShardGroup]) -> None:
-        known, epochs = self._peer.machine.shards.owners, {info.namespace: info.epoch for info in report.owners}
+        known = self._peer.machine.shards.owners
+        epochs = {info.namespace: info.epoch for info in report.owners}
         self._lagging.discard(report.shard)
         is_behind = any(
             entry.owner == report.shard and entry.epoch > epochs.get(name, 0) for name, entry in known.items()

@@ -25,8 +25,11 @@ from quorate.scheduling.model.task import Task
 
 @route(api.UPLOAD_BLOB)
 async def upload(service: HttpService, request: HttpRequest, query: UploadQuery) -> BlobInfo:
-    namespace, timeout_s, is_local = query.namespace, request.timeout_s(), query.accept == "local"
-    is_document, limit_bytes = request.content_type() == JSON, service.settings.limits.args_bytes
+    namespace = query.namespace
+    timeout_s = request.timeout_s()
+    is_local = query.accept == "local"
+    is_document = request.content_type() == JSON
+    limit_bytes = service.settings.limits.args_bytes
     if request.content_type().startswith("multipart/"):
         detail = "got a form, expected the content itself as the body; with curl, use `--data-binary @FILE`"
         raise ProblemError(415, "content_type", detail, field="Content-Type")

@@ -182,7 +182,8 @@ class _BulkAction:
         return f"{self.body.action}.{self.window.above}.{self.window.below}.{self.ended_by}"
 
     async def preview(self) -> BulkPreviewInfo:
-        info, reasons = BulkPreviewInfo(self.body.action, 0, False, [], cursor=self._cursor), Counter[str]()
+        info = BulkPreviewInfo(self.body.action, 0, False, [], cursor=self._cursor)
+        reasons = Counter[str]()
         while found := await self._fetch_page(min(BATCH_SIZE, self.body.limit - info.matched) or 1):
             if info.matched == self.body.limit:
                 info.more = True
@@ -226,13 +227,16 @@ class _BulkAction:
     async def run(self, request: HttpRequest, response: web.StreamResponse) -> web.StreamResponse:
         stream = await request.start_response(response)
         self.audit.start(request.principal)
-        counts, stopped = Counter(done=0, refused=0, unknown=0), ""
-        descendants, reasons = 0, Counter[str]()
+        counts = Counter(done=0, refused=0, unknown=0)
+        stopped = ""
+        descendants = 0
+        reasons = Counter[str]()
         while not stopped:
             try:
                 lines = await self._run_batch(min(BATCH_SIZE, self.body.limit - counts.total()))
             except ProblemError as problem:
-                lines, stopped = [], problem.kind
+                lines = []
+                stopped = problem.kind
             if not lines:
                 stopped = stopped or self.obstacle
                 break
@@ -298,7 +302,10 @@ class _BulkAction:
         return self.filter.ids.isdisjoint((call.lineage.parent, call.lineage.root))
 
     async def _find_matches(self, limit: int) -> list[Task]:
-        service, task_filter, window, states = self.service, self.filter, self.window, ACTIONS[self.body.action].states
+        service = self.service
+        task_filter = self.filter
+        window = self.window
+        states = ACTIONS[self.body.action].states
         is_purge = self.body.action == "purge"
         if task_filter.ids is not None:
             found = filter(None, map(service.peer.find, task_filter.ids))
@@ -364,7 +371,8 @@ class _BulkAction:
 
     async def _retry_patiently(self, tasks: Sequence[Task]) -> dict[TaskId, ActionResult]:
         """Retry tasks, and repeat the proposals that may succeed later for as long as some do."""
-        service, results = self.service, dict[TaskId, ActionResult]()
+        service = self.service
+        results = dict[TaskId, ActionResult]()
         deadline = math.inf
         while tasks:
             wave = _select_independent(tasks)
@@ -415,7 +423,10 @@ class _BulkAction:
 
         A workflow would fail if it saw the cancellation of a child first, and so would the workflow's own dependents.
         """
-        machine, ids, seen, found = self.service.peer.machine, self.filter.ids, set[str](), list[Task]()
+        machine = self.service.peer.machine
+        ids = self.filter.ids
+        seen = set[str]()
+        found = list[Task]()
         stack = [(parent, False) for task in batch for parent in self._find_waiting_workflow(task)]
         while stack and len(found) < limit:
             task, is_next = stack.pop()
@@ -436,7 +447,8 @@ class _BulkAction:
         return [machine.tasks[record.task]] if record is not None and task.id in record.children else []
 
     async def _change(self, task: Task) -> ActionResult:
-        peer, body = self.service.peer, self.body
+        peer = self.service.peer
+        body = self.body
         start = {
             "cancel": partial(peer.propose, Cancel(task.id, body.reason)),
             "ready": partial(peer.propose, MakeReady(task.id, None, accept=body.accept or "")),
@@ -463,7 +475,8 @@ def _is_transient(problem: ActionResult) -> bool:
 
 def _select_independent(tasks: Sequence[Task]) -> list[Task]:
     """Return the tasks that need not wait for the retry of an earlier one, which is a dependency or has their key."""
-    earlier, selected = set[TaskId | UniqueKey](), []
+    earlier = set[TaskId | UniqueKey]()
+    selected = []
     for task in tasks:
         key = unique_key_of(task)
         if key not in earlier and earlier.isdisjoint(task.after):

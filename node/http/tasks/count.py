@@ -35,7 +35,8 @@ async def _count_live(service: HttpService, task_filter: TaskFilter) -> int:
     if replace(task_filter, namespace=None, queue=None, state=None, lineage_scope=None) == TaskFilter():
         totals = machine.queues.totals(task_filter.namespace, task_filter.queue)
         return totals.total() if task_filter.state is None else totals[task_filter.state]
-    tasks, count = list(machine.tasks.values()), 0
+    tasks = list(machine.tasks.values())
+    count = 0
     for start in range(0, len(tasks), TASKS_PER_STEP):
         count += sum(
             matches_filter(service.peer.machine, task_filter, task) for task in tasks[start : start + TASKS_PER_STEP]
@@ -46,7 +47,8 @@ async def _count_live(service: HttpService, task_filter: TaskFilter) -> int:
 
 async def list_and_count(history: HistoryList, query: CountQuery) -> int:
     """Count finished tasks by reading them, for a history that cannot count by itself."""
-    count, window = 0, SeqRange()
+    count = 0
+    window = SeqRange()
     while rows := await history(query.task_filter, window, 10 * TASKS_PER_STEP, query.floor):
         count += sum(row.end_seq <= query.last_end_seq for row in rows)
         window = window.after(rows[-1].seq)

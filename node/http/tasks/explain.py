@@ -71,13 +71,15 @@ class _Explainer:
     info: ExplanationInfo
 
     def explain(self) -> Iterator[str]:
-        task, workflow = self.task, self.machine.workflows.get(self.task.id)
+        task = self.task
+        workflow = self.machine.workflows.get(self.task.id)
         if has_ended(task):
             yield from self._ended()
             yield from self._held_descendants()
             return
         if task.failures or self.runtime.snoozes:
-            error, retries = task.error or TaskError("", ""), task.retry.max if task.retry else 0
+            error = task.error or TaskError("", "")
+            retries = task.retry.max if task.retry else 0
             self.info.retry = RetryProgressInfo(
                 task.failures, task.failures, retries, error.type, error.text, self.runtime.snoozes
             )
@@ -96,7 +98,8 @@ class _Explainer:
         yield from self._time_limits()
 
     def _stalled(self, workflow: WorkflowRecord | None) -> Iterator[str]:
-        task, ready = self.task, f"quorate task ready {self.task.id}"
+        task = self.task
+        ready = f"quorate task ready {self.task.id}"
         if workflow is None:
             events = decode_timeline(task.timeline, task.event_count)
             cause = next((event.detail for event in reversed(events) if event.kind == "suspended"), "")
@@ -123,7 +126,9 @@ class _Explainer:
             yield f"after the fix, run `{ready}`"
 
     def _suspended(self, workflow: WorkflowRecord, cause: str) -> Iterator[str]:
-        task, live, ready = self.task, self.machine.tasks, f"`quorate task ready {self.task.id}`"
+        task = self.task
+        live = self.machine.tasks
+        ready = f"`quorate task ready {self.task.id}`"
         if task.state is State.SCHEDULED:
             self._set_start_time()
         children = [live[child] for child in workflow.children[:MAX_LISTED_DEPENDENCIES] if child in live]
@@ -168,7 +173,8 @@ class _Explainer:
             yield "deploy that version again, or cancel the workflow with `--force`"
 
     def _held(self) -> Iterator[str]:
-        task, advice = self.task, f"make it ready with POST /v1/tasks/{self.task.id}/ready"
+        task = self.task
+        advice = f"make it ready with POST /v1/tasks/{self.task.id}/ready"
         if task.reason == "quarantined":
             yield f"the task is quarantined because {task.peer_failures} peers failed while running it"
             yield f"investigate, then {advice} or cancel it"
@@ -182,14 +188,17 @@ class _Explainer:
 
     def _set_start_time(self) -> float:
         """Fill in when a scheduled task starts. Return the seconds until then, if it waits for a duration."""
-        task, adjustments = self.task, self.machine.adjustments
+        task = self.task
+        adjustments = self.machine.adjustments
         left_ms = max(0, task.due_ms - adjustments.downtime_ms - self.now.elapsed)
         start_ms = self.now.wall_ms - adjustments.setback_ms + left_ms if task.due_by_age else task.due_ms
         self.info.until = self.info.expected_start = format_time(start_ms)
         return left_ms / 1000
 
     def _scheduled(self) -> Iterator[str]:
-        task, retry, left_s = self.task, self.info.retry, self._set_start_time()
+        task = self.task
+        retry = self.info.retry
+        left_s = self._set_start_time()
         if not task.due_by_age or self.runtime.delay.until_age == task.due_ms:
             yield f"the task is scheduled to start no earlier than {self.info.until}"
         elif (last := read_timeline(task)[-1].kind) == "requeued":
@@ -201,7 +210,8 @@ class _Explainer:
             yield f"retry {retry.number} of {retry.max} starts in {left_s:.1f} s"
 
     def _blocked(self) -> Iterator[str]:
-        after, live = self.task.after, self.machine.tasks
+        after = self.task.after
+        live = self.machine.tasks
         unfinished = [live[dependency] for dependency in after if dependency in live]
         visible = [dependency for dependency in unfinished if self.caller.allows("read", dependency.namespace)]
         self.info.waits_for = [self._dependency(dependency) for dependency in visible[:MAX_LISTED_DEPENDENCIES]]
@@ -223,7 +233,8 @@ class _Explainer:
         return info
 
     def _running(self) -> Iterator[str]:
-        task, machine = self.task, self.machine
+        task = self.task
+        machine = self.machine
         left_ms = max(0, task.due_ms - machine.limits.attempt_grace_ms - self.now.elapsed)
         checkpoints = machine.kv.checkpoints(task.id)
         run = self.info.run = RunningAttemptInfo(
@@ -254,7 +265,9 @@ class _Explainer:
         return "the workflow" if self.runtime.has_journal else f"attempt {self.task.attempt}"
 
     def _ended(self) -> Iterator[str]:
-        task, runtime, at = self.task, self.runtime, format_hlc(self.task.ended_stamp)
+        task = self.task
+        runtime = self.runtime
+        at = format_hlc(self.task.ended_stamp)
         if task.state is State.SUCCEEDED:
             yield f"{self._attempt_name} succeeded{_optional(' on peer ', task.peer)} at {at}"
             return
@@ -284,7 +297,8 @@ class _Explainer:
             yield f"retry it with POST /v1/tasks/{task.id}/retry{choice}"
 
     def _time_limits(self) -> Iterator[str]:
-        task, runtime = self.task, self.runtime
+        task = self.task
+        runtime = self.runtime
         if task.deadline_ms:
             action = task.options.at_deadline if task.options is not None else "nothing"
             yield f"its deadline is {format_time(task.deadline_ms)}{_AT_DEADLINE[action]}"
@@ -294,7 +308,9 @@ class _Explainer:
             yield f"its total timeout expires in {max(0, runtime.limits.total_due - self.now.elapsed) / 1000:.1f} s"
 
     def _ready(self) -> Iterator[str]:
-        task, info, found = self.task, self.info, self.machine.explain(self.task)
+        task = self.task
+        info = self.info
+        found = self.machine.explain(self.task)
         inherited = self.runtime.inherited.priority
         info.position = copy_fields(
             QueuePositionInfo,
@@ -351,8 +367,10 @@ class _Explainer:
                 quota = f"{blocker.allowed} concurrent tasks ({blocker.running} running)"
                 yield f"namespace {task.namespace} has reached its quota of {quota}"
             case "throttled" if throttle := found.throttle:
-                blocker.key, blocker.allowed = throttle.key, throttle.running or None
-                blocker.starts, blocker.per_s = throttle.starts or None, throttle.per_ms / 1000 or None
+                blocker.key = throttle.key
+                blocker.allowed = throttle.running or None
+                blocker.starts = throttle.starts or None
+                blocker.per_s = throttle.per_ms / 1000 or None
                 blocker.holders = tuple(found.holders[:MAX_LISTED_DEPENDENCIES])
                 limits = [f"{throttle.running} at a time"] if throttle.running else []
                 limits += [f"{throttle.starts} starts in {throttle.per_ms / 1000:g} s"] if throttle.starts else []
@@ -389,7 +407,8 @@ def _error_suffix(error: TaskError | None) -> str:
 
 
 def _describe_pause(pause: PauseInfo) -> str:
-    target, cause = pause.kind + _optional(" ", pause.name), _optional(": ", pause.reason)
+    target = pause.kind + _optional(" ", pause.name)
+    cause = _optional(": ", pause.reason)
     return f"{target} has been paused since {pause.since}{_optional(' by ', pause.principal)}{cause}"
 
 

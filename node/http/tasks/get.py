@@ -74,7 +74,9 @@ async def get_why(service: HttpService, request: HttpRequest) -> ExplanationInfo
 
 @route(explain_api.PLACEMENT)
 async def get_placement(service: HttpService, request: HttpRequest) -> PlacementInfo:
-    task, machine, replica = service.require_task(request), service.peer.machine, service.peer.replica
+    task = service.require_task(request)
+    machine = service.peer.machine
+    replica = service.peer.replica
     options = task.options or TaskOptions()
     placement = explain_placement(machine, task, service.settings.placement, replica.peer_loads)
     delay_ms = placement.starts_in_ms
@@ -95,7 +97,9 @@ async def get_placement(service: HttpService, request: HttpRequest) -> Placement
 
 
 def _render_recommendation(peer: RecommendedPeer) -> RecommendedPeerInfo:
-    total, blocker = round(peer.score.total, SCORE_DIGITS), peer.eligibility.blocking_reason or None
+    total = round(peer.score.total, SCORE_DIGITS)
+    blocker = peer.eligibility.blocking_reason or None
     parts = {name: round(getattr(peer.score, name), SCORE_DIGITS) for name in SCORE_COMPONENTS}
-    name, missing = peer.eligibility.peer, peer.eligibility.missing
+    name = peer.eligibility.peer
+    missing = peer.eligibility.missing
     return RecommendedPeerInfo(name, peer.region, total, parts, peer.free_slots, blocker, missing)

@@ -29,7 +29,8 @@ async def read_large_body(
 
     Without a `namespace`, each task in the body names its own.
     """
-    limits, allowed = service.settings.limits, request.caller.permissions.namespaces
+    limits = service.settings.limits
+    allowed = request.caller.permissions.namespaces
     try:
         body = await request.json_body(is_optional=is_optional)
     except ProblemError as problem:

@@ -40,7 +40,9 @@ class AttemptRecord(NamedTuple):
 
 @route(api.LOGS)
 async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery) -> TaskLogsInfo:
-    number, after, tail = query.attempt, query.after_line, query.tail
+    number = query.attempt
+    after = query.after_line
+    tail = query.tail
     if after is not None and number is None:
         raise invalid_field("after_line", "`after_line` requires `attempt`, because each attempt numbers its own lines")
     task = service.require_task(request)
@@ -52,7 +54,8 @@ async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery)
             raise not_found("attempt", detail)
         records = {number: records.get(number, AttemptRecord("", wall_ms_of(task.submitted_stamp) * is_workflow))}
     # The task's record changes in place while the logs are fetched.
-    ended, running = has_ended(task), task.attempt if task.state is State.RUNNING else 0
+    ended = has_ended(task)
+    running = task.attempt if task.state is State.RUNNING else 0
     share = min(1.0, FULL_PAGES / max(1, len(records)))
     max_lines = min(int(share * MAX_PAGE_LINES), MAX_PAGE_LINES if tail is None else tail)
 
@@ -81,13 +84,16 @@ async def get_progress(service: HttpService, request: HttpRequest, query: Progre
         stored = ProgressInfo(task.id, "reported", None, None, done, total, strip_control_characters(text))
     if task.state is not State.RUNNING:
         return stored or ProgressInfo(task.id, "not_running")
-    attempt, peer, question = task.attempt, task.peer, ProgressRequest(0, task.id, task.fence)
+    attempt = task.attempt
+    peer = task.peer
+    question = ProgressRequest(0, task.id, task.fence)
     reply: ProgressReply | None = ProgressReply(0, None)
     if service.telemetry is not None:
         reply = await service.telemetry.fetch(peer, question, ProgressReply, query.peer_timeout)
     if reply is None or (progress := reply.progress) is None:
         return stored or ProgressInfo(task.id, "unreachable" if reply is None else "not_reported", attempt, peer)
-    message, at = strip_control_characters(progress.message), format_time(progress.at_ms)
+    message = strip_control_characters(progress.message)
+    at = format_time(progress.at_ms)
     return ProgressInfo(task.id, "reported", attempt, peer, progress.done, progress.total, message, at)
 
 
@@ -106,7 +112,8 @@ def find_attempts(task: Task) -> dict[int, AttemptRecord]:
 async def _fetch_page(
     service: HttpService, record: AttemptRecord, message: TaskLogRequest, timeout_s: float
 ) -> tuple[LogStatus, str, LogPage]:
-    peer, telemetry = record.peer, service.telemetry
+    peer = record.peer
+    telemetry = service.telemetry
     if telemetry is None:
         return "unavailable", "This cluster does not keep task logs.", LogPage()
     if not peer:
@@ -135,12 +142,15 @@ def _render_lines(page: LogPage) -> list[LogLineInfo]:
     rendered = []
     number, offset = page.previous
     for line in page.lines:
-        dropped_lines, dropped_bytes = max(0, line.number - number - 1), max(0, line.offset - offset)
+        dropped_lines = max(0, line.number - number - 1)
+        dropped_bytes = max(0, line.offset - offset)
         # The writer has cleaned the text, but a handler can also write to the files directly.
-        source, text = strip_control_characters(line.source), strip_control_characters(line.text)
+        source = strip_control_characters(line.source)
+        text = strip_control_characters(line.text)
         at = format_time(line.at_ms)
         rendered.append(
             LogLineInfo(line.number, at, line.level, source, text, line.truncated_bytes, dropped_lines, dropped_bytes)
         )
-        number, offset = line.number, end_offset(line)
+        number = line.number
+        offset = end_offset(line)
     return rendered

@@ -76,7 +76,9 @@ def _valid(lines: Sequence[_InputLine]) -> list[_InputLine]:
 
 
 async def post_stream(service: HttpService, request: HttpRequest, context: SubmissionContext) -> web.StreamResponse:
-    timeout_s, key, wait_s = request.timeout_s(), request.idempotency_key(), request.result_wait_s()
+    timeout_s = request.timeout_s()
+    key = request.idempotency_key()
+    wait_s = request.result_wait_s()
     size_bytes = request.raw.content_length
     is_short = size_bytes is not None and size_bytes <= min(SHORT_STREAM_BYTES, service.settings.limits.request_bytes)
     stream = _SubmitStream(
@@ -168,7 +170,8 @@ class _SubmitStream:
             log_audit_event(start.operation, self.request.principal, line.task_id or "", status)
 
     async def _group_by_shard(self, lines: list[_InputLine]) -> dict[str, list[_InputLine]]:
-        local, by_shard = self.service.shards.local, dict[str, list[_InputLine]]()
+        local = self.service.shards.local
+        by_shard = dict[str, list[_InputLine]]()
         if not self.service.shards.enabled:
             return {local: lines}
         owners: dict[str, str | ProblemError] = {}
@@ -197,7 +200,8 @@ class _SubmitStream:
             texts = {line.number: line.text for line in lines}
             results = await forward_lines(self.service.shards.client, self.request, shard, texts, self._refs)
         except ProblemError as error:
-            results, problem = {}, error
+            results = {}
+            problem = error
         for line in lines:
             line.relayed, task = results.get(line.number, (b"", None))
             line.problem = None if line.relayed else problem
@@ -332,5 +336,6 @@ class _SubmitStream:
             return encode(copy_fields(RejectedLineInfo, line.problem.to_info(), line=line.number))
         if line.task_id is None:
             return line.relayed
-        found, replayed = self.service.peer.find(line.task_id), line.task.id != line.task_id
+        found = self.service.peer.find(line.task_id)
+        replayed = line.task.id != line.task_id
         return encode(AcceptedLineInfo(line.number, 201, line.task_id, found.state if found else None, replayed))

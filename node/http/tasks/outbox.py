@@ -51,7 +51,8 @@ async def submit_to_outbox(
 
 @route(api.LIST_OUTBOX)
 async def list_entries(service: HttpService, request: HttpRequest, query: OutboxQuery) -> OutboxInfo:
-    limit, after = query.limit, decode_number_cursor(query.cursor) or 0
+    limit = query.limit
+    after = decode_number_cursor(query.cursor) or 0
     readable = [entry for entry in service.peer.outbox.entries.values() if _may_read(request, entry)]
     waiting = sum(entry.state == "waiting" for entry in readable)
     found = list(islice((entry for entry in readable if entry.number > after), limit + 1))

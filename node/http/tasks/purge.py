@@ -227,7 +227,8 @@ class Purge:
 
     async def _list_children(self, task: Task) -> AsyncIterator[Task]:
         """Yield the children of a task and, if it is a workflow, those of its calls that have left the history."""
-        peer, calls = self._service.peer, []
+        peer = self._service.peer
+        calls = []
         if _is_workflow(task):
             events = [entry.event for entry in read_journal(peer.replica, task, 0, sys.maxsize).entries]
             calls = [event.call for event in events if isinstance(event, Called) and event.kind == "task"]

@@ -45,7 +45,8 @@ _TIME_FIELDS: Final = ("submitted_before", "submitted_after", "ended_before", "e
 
 def build_filter(source: TaskFilterRequest | TaskListQuery | EventQuery, caller: Caller) -> TaskFilter:
     """Build a filter from a query or from the body of a bulk request."""
-    given, prefix = msgspec.structs.asdict(source), "filter." if isinstance(source, TaskFilterRequest) else ""
+    given = msgspec.structs.asdict(source)
+    prefix = "filter." if isinstance(source, TaskFilterRequest) else ""
     fields: dict[str, Any] = {name: given[name] for name in TaskFilter.__struct_fields__ if name in given}
     fields |= {f"{name}_ms": to_epoch_ms(at, prefix + name) for name in _TIME_FIELDS if (at := given.get(name))}
     if isinstance(source, TaskFilterRequest):
@@ -79,7 +80,8 @@ COUNTED_PER_STEP: Final = 500
 @route(api.LIST, merge_shards("tasks", position_cursor=str))
 async def list_tasks(service: HttpService, request: HttpRequest, query: TaskListQuery) -> TaskListInfo:
     task_filter = build_filter(query, request.caller)
-    limit, before_seq = query.limit, decode_number_cursor(query.cursor) or LAST_SEQ
+    limit = query.limit
+    before_seq = decode_number_cursor(query.cursor) or LAST_SEQ
     if query.consistency != "stale":
         await service.wait_for_staged_tasks(request)
     task_filter = await resolve_filter(service, request.caller, task_filter)

@@ -92,7 +92,8 @@ async def admit_start_signals(
         if position:
             await service.admission.background.yield_to_others()
         field = prefix.format(position) + task.signal.value_field
-        receiver, stored = service.peer.machine.workflows.find_receiver(task), task.signal.value
+        receiver = service.peer.machine.workflows.find_receiver(task)
+        stored = task.signal.value
         signal = IncomingSignal(task.handler, receiver, task.signal.name, decode_exact(stored), stored, field)
         warnings += await admit_signal(service, request, signal, partial(_is_submitted, service, task), warns=warns)
     return warnings

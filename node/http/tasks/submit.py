@@ -73,7 +73,8 @@ class Submission:
     def decode(self, service: HttpService) -> list[TaskRequest]:
         if not self.is_batch:
             return [decode(self.body, TaskRequest)]
-        tasks, limit = decode(self.body, TaskBatchRequest).tasks, service.settings.limits.request_tasks
+        tasks = decode(self.body, TaskBatchRequest).tasks
+        limit = service.settings.limits.request_tasks
         if len(tasks) > limit:
             detail = f"the batch is too large: got {len(tasks):,} tasks, expected at most {limit:,}"
             raise too_large("tasks", f"{detail}; send fewer tasks or use a stream (application/x-ndjson)")
@@ -94,13 +95,16 @@ class Submission:
 
 @route(api.SUBMIT)
 async def post_tasks(service: HttpService, request: HttpRequest, query: SubmitQuery) -> TaskInfo | web.StreamResponse:
-    is_local, context = query.accept == "local", submission_context(service, request)
+    is_local = query.accept == "local"
+    context = submission_context(service, request)
     if request.content_type() == NDJSON:
         if is_local:
             detail = "a streaming submission does not support accept=local; send a single task or a batch"
             raise invalid_field("accept", detail)
         return await post_stream(service, request, context)
-    timeout_s, wait_s, key = request.timeout_s(), request.result_wait_s(), request.idempotency_key()
+    timeout_s = request.timeout_s()
+    wait_s = request.result_wait_s()
+    key = request.idempotency_key()
     request.wants_links()  # An invalid header must be rejected before the task is submitted.
     body = await read_large_body(service, request)
     submission = Submission(body, is_batch(body), key, context)
@@ -135,7 +139,8 @@ async def _commit(
     service: HttpService, request: HttpRequest, submission: Submission, timeout_s: float, *, is_awaited: bool
 ) -> list[TaskId]:
     """Validate and replicate the tasks. Only their IDs outlive the call, so a long poll holds no decoded batch."""
-    body, prefix = submission.body, submission.prefix
+    body = submission.body
+    prefix = submission.prefix
     async with service.admission.admit_submission(submission.count_tasks(), len(body), timeout_s):
         requests = submission.decode(service)
         request.audited_starts = find_audited_starts(requests)

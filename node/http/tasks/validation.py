@@ -51,11 +51,13 @@ async def wait_for_registrations(service: HttpService, timeout_s: float) -> None
 
 def _is_starting(service: HttpService, peer: str) -> bool:
     """Return whether to wait for a peer. The time is limited for each start, because its workers may never load."""
-    raft, session = service.peer.raft, service.peer.machine.sessions.get(peer)
+    raft = service.peer.raft
+    session = service.peer.machine.sessions.get(peer)
     _, incarnation = raft.eligibility.identities.get(peer, ("", 0))
     if not raft.is_reachable(peer) or (session is not None and session.incarnation >= incarnation):
         return False
-    now, starting = asyncio.get_running_loop().time(), service.starting_peers
+    now = asyncio.get_running_loop().time()
+    starting = service.starting_peers
     if peer not in starting or starting[peer][0] != incarnation:
         starting[peer] = incarnation, now + REGISTRATION_WAIT_S
     return now < starting[peer][1]

@@ -91,7 +91,8 @@ class TaskWaitStream:
                 await self._write(lines)
 
     async def _wait(self, ids: Sequence[TaskId], wait_s: float) -> None:
-        peer, remaining = self.service.peer, dict.fromkeys(ids)
+        peer = self.service.peer
+        remaining = dict.fromkeys(ids)
         unsubscribers: list[Callable[[], None]] = []
         with self.service.waiters.time_limit(wait_s, self._wakeup.expire):
             try:
@@ -104,7 +105,8 @@ class TaskWaitStream:
                         self._on_task_ended(task, None)
                 while remaining and wait_s > 0 and not self._wakeup.has_expired:
                     await self._wakeup.consume()
-                    ended, self._ended = self._ended, []
+                    ended = self._ended
+                    self._ended = []
                     for task in ended:
                         remaining.pop(task, None)
                     await self.service.wait_for_stacks(ended)
@@ -126,7 +128,8 @@ class TaskWaitStream:
             size += len(lines[-1])
             if len(lines) == LINES_PER_BATCH or size >= BYTES_PER_BATCH or count == len(ids):
                 await self._write(lines)
-                lines, size = [], 0
+                lines = []
+                size = 0
                 if count < len(ids):
                     await self.service.admission.background.yield_to_others()
 

@@ -73,7 +73,8 @@ def _read_published(service: HttpService, request: HttpRequest, selected: str | 
 
 @route(api.JOURNAL)
 async def get_journal(service: HttpService, request: HttpRequest, query: PageQuery) -> JournalInfo:
-    limit, cursor = query.limit, decode_number_cursor(query.cursor) or 0
+    limit = query.limit
+    cursor = decode_number_cursor(query.cursor) or 0
     page = read_journal(service.peer.replica, service.require_task(request), cursor)
     if page.problem:
         raise ProblemError(409, "journal_unreadable", page.problem)
@@ -83,7 +84,9 @@ async def get_journal(service: HttpService, request: HttpRequest, query: PageQue
         is_task = entry.kind in ("task", "detached")
         entry.is_workflow = is_task and service.peer.machine.workflows.is_declared(entry.name)
         if entry.namespace and not request.caller.allows("read", entry.namespace):
-            entry.value, entry.error, entry.peer = None, None, ""
+            entry.value = None
+            entry.error = None
+            entry.peer = ""
     end = cursor + len(entries)
     return JournalInfo(request.task_id, entries, str(end) if end < page.length else None)
 
@@ -121,9 +124,11 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
     elif isinstance(event, Replied):
         del fields["result"], fields["update_key"]
     elif isinstance(event, Observed) and event.value is not None:
-        fields["value"], fields["has_value"] = render_value(event.value), True
+        fields["value"] = render_value(event.value)
+        fields["has_value"] = True
     elif isinstance(event, Ended):
-        result, retry_ms = fields.pop("result"), fields.pop("retry_ms")
+        result = fields.pop("result")
+        retry_ms = fields.pop("retry_ms")
         fields["outcome"] = "failed" if event.error else "cancelled" if result is None else "succeeded"
         fields["value"], fields["error"] = result and render_value(result), render_error(event.error)
         fields["retry_s"] = None if retry_ms is None else retry_ms / 1000

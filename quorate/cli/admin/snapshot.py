@@ -70,7 +70,8 @@ def describe_next_steps(config: ClusterConfig, peer_id: str) -> str:
 def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
     from quorate.node.admin import reachability
 
-    reachable, group = [], config.group_of(peer_id)
+    reachable = []
+    group = config.group_of(peer_id)
     if len(group) == 1 and config.shard_of(peer_id):
         return  # This peer cannot have lost its quorum, so it is replacing the earlier group of its shard.
     prober = reachability.Prober(config, peer_id)
@@ -174,7 +175,8 @@ def _verify_backup(file: Path) -> dict[str, object]:
     except InvalidBackupError as error:
         raise CommandError(f"{file} is not a valid backup: {error}.", "Use another backup file.") from error
     _warn_about_lost_values(summary)
-    header, shard = summary.header, summary.machine.shards.local
+    header = summary.header
+    shard = summary.machine.shards.local
     return {
         "cluster": header.cluster.partition("/")[0],
         **({} if shard is None else {"shard": shard.name}),

@@ -148,7 +148,8 @@ def restart(
         if code:
             raise RollingRestartError(f"`{' '.join(argv)}` ended with exit code {code}", peer)
 
-    connect, timeouts = partial(connection.client, shard=""), RestartTimeouts(grace_period, ready_timeout)
+    connect = partial(connection.client, shard="")
+    timeouts = RestartTimeouts(grace_period, ready_timeout)
     try:
         for shard, peers in _plan(connection, [name for name in only.split(",") if name]).items():
             for peer, step in rolling_restart(connection.client(shard=shard), connect, peers, restart_peer, timeouts):

@@ -95,7 +95,8 @@ class DevServer:
     def _stop_peer(self) -> None:
         if not self._processes.terminate_all(KILL_AFTER_S):
             self._processes.kill(PEER)
-        forwarder, self._forwarder = self._forwarder, None
+        forwarder = self._forwarder
+        self._forwarder = None
         if forwarder is not None:
             forwarder.join(1.0)  # A process that a handler started can keep the pipe open.
 
@@ -138,7 +139,8 @@ def remove_bytecode(sources: Iterable[str]) -> None:
 
 def resolve_module(argument: str) -> tuple[str, Path]:
     """Convert a module name or a path to a module name and the directory from which to import it."""
-    module, root = argument, Path.cwd()
+    module = argument
+    root = Path.cwd()
     if argument.endswith(".py") or os.sep in argument:
         path = Path(os.path.abspath(argument))
         if not path.exists():

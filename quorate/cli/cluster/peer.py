@@ -114,7 +114,8 @@ def peer(file: Path | None, peer_id: str | None, address: str | None, **options:
     if file is not None and peer_id is not None:
         config = load(file, peer_id)
     elif options["data"] is not None and not is_member:
-        config, peer_id = _configure_lone_peer(**options), lone_peer.PEER_ID
+        config = _configure_lone_peer(**options)
+        peer_id = lone_peer.PEER_ID
     else:
         raise click.UsageError("Specify --data, or FILE and ID, or --join and --token.")
 

@@ -32,7 +32,8 @@ def status(connection: CliConnection) -> None:
     unreachable or has no quorum is marked there and does not make the command fail.
     """
     cluster = to_dict(connection.client().cluster(all_shards=True))
-    output, shards = connection.output, cluster.get("shards")
+    output = connection.output
+    shards = cluster.get("shards")
     if output.is_json:
         names = (*STATUS_FIELDS, "peers", *(("shard", "shards") if shards else ()))
         output.record({name: cluster.get(name) for name in names})

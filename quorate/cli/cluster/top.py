@@ -52,19 +52,23 @@ class ClusterSample(msgspec.Struct):
 
 def sample_cluster(client: Client, interval_s: float, may_fail: bool) -> Iterator[tuple[ClusterSample, str]]:
     """Yield a sample after each interval. With `may_fail`, an error after the first sample repeats the previous one."""
-    sample, sampled_at = _take_sample(client), time.monotonic()
+    sample = _take_sample(client)
+    sampled_at = time.monotonic()
     last_error = ""
     while True:
         yield sample, last_error
         time.sleep(interval_s)
         try:
-            previous, sample, last_error = sample.cluster, _take_sample(client), ""
+            previous = sample.cluster
+            sample = _take_sample(client)
+            last_error = ""
         except QuorateError as error:
             if not may_fail:
                 raise
             last_error = str(error)
             continue
-        elapsed_s, sampled_at = time.monotonic() - sampled_at, time.monotonic()
+        elapsed_s = time.monotonic() - sampled_at
+        sampled_at = time.monotonic()
         if previous.shard == sample.cluster.shard:
             # Clamp rates at zero, because this peer may lag behind the one that served the previous sample.
             sample.accepted_per_s = round(max(0, sample.cluster.accepted - previous.accepted) / elapsed_s, 1)
@@ -87,7 +91,8 @@ def top(connection: CliConnection, interval: float, iterations: int | None) -> N
     With -o json, each refresh prints one line. In a sharded cluster, the running tasks are those of all shards, and the
     peers and totals are those of the responding peer's shard.
     """
-    console, is_json = Console(), connection.output.is_json
+    console = Console()
+    is_json = connection.output.is_json
     is_live = console.is_terminal and not is_json
     limit = iterations or (None if sys.stdout.isatty() else 1)
     samples = islice(sample_cluster(connection.client(), interval, may_fail=is_live), limit)
@@ -166,7 +171,8 @@ def _peer_row(peer: MemberInfo) -> Sequence[str | Text]:
 def _task_row(task: TaskInfo) -> Sequence[str | Text]:
     ran_s = 0.0 if task.started_at is None else max(0.0, (datetime.now(UTC) - task.started_at).total_seconds())
     attempt = Text(f"{task.attempt} (retry)", style="yellow") if task.attempt > 1 else str(task.attempt)
-    handler, namespace = format_value(task.handler), format_value(task.namespace)
+    handler = format_value(task.handler)
+    namespace = format_value(task.namespace)
     return task.id, handler, namespace, task.peer or "", "" if task.workflow else attempt, _format_duration(ran_s)
 
 

@@ -106,7 +106,8 @@ class PeerSupervisor:
         while self._starting:
             if self._stopping.wait(POLL_INTERVAL_S) or self._processes.exited():
                 return
-        config, until = self._config, time.monotonic() + STARTUP_TIMEOUT_S
+        config = self._config
+        until = time.monotonic() + STARTUP_TIMEOUT_S
         states = {shard: self._wait_for_shard(shard, until) for shard in config.shards or [""]}
         if self._stopping.is_set() or self._processes.exited():
             return
@@ -134,7 +135,8 @@ class PeerSupervisor:
 
     def _wait_for_shard(self, shard: str, until: float) -> tuple[str, str | None]:
         """Wait until a shard has a leader and owns its namespaces. Return the remaining problem and the leader."""
-        prober, peer = reachability.Prober(self._config, None), self._config.peers_in(shard)[0]
+        prober = reachability.Prober(self._config, None)
+        peer = self._config.peers_in(shard)[0]
         while True:
             try:
                 probe = prober.probe_http(peer)

@@ -148,7 +148,8 @@ class CliConnection:
 
         options = self._options
         if file := options.get("cluster"):
-            from_file, is_explicit = read_cluster_options(file), "cluster" in self._from_command_line
+            from_file = read_cluster_options(file)
+            is_explicit = "cluster" in self._from_command_line
             options = options | from_file | (self._from_command_line if is_explicit else options)
         arguments: Any = {argument: options.get(name) for name, argument in _ARGUMENTS.items()}
         if shard is not None:

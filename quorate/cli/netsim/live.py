@@ -175,7 +175,8 @@ def _create_client(config: ClusterConfig, urls: dict[str, str]) -> PeerHttpClien
 def _print_result(result: LiveRunResult, settings: LiveRunSettings, output: Output) -> None:
     from quorate.netsim.live.plan import kinds_of
 
-    harness, evidence = result.harness, result.evidence
+    harness = result.harness
+    evidence = result.evidence
     faults = [
         {"fault": kind, "injected": harness.injected[kind], "skipped": harness.skipped[kind]}
         for kind in kinds_of(settings.families)

@@ -46,7 +46,8 @@ def _logged(label: str = "", seen: Sequence[str] = ()) -> Iterator[str]:
     """Log the start and the end of an execution, and yield an ID that is unique to it."""
     context = quorate.current()
     run = f"{os.getpid()}-{time.monotonic_ns()}-{next(_calls)}"
-    peer, at_ns = os.environ["QUORATE_LIVE_PEER"], time.monotonic_ns()
+    peer = os.environ["QUORATE_LIVE_PEER"]
+    at_ns = time.monotonic_ns()
     start = HandlerRun(peer, os.getpid(), run, context.call_id, context.attempt, context.raw_fence, at_ns, label=label)
     _append(start)
     outcome = "failed"

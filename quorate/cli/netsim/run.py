@@ -115,7 +115,9 @@ def run(  # noqa: PLR0917  # Click passes options by name.
     from quorate.testing.scripted import serve_scripts
 
     planned = _build_jobs(validate_profiles(profiles), scenarios, seeds, first)
-    stats, failed, runs = campaign.empty_stats(), [], 0
+    stats = campaign.empty_stats()
+    failed = []
+    runs = 0
     deadline = time.monotonic() + (seconds or math.inf)
     in_time = takewhile(lambda _job: time.monotonic() < deadline, planned)
     try:

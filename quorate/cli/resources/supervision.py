@@ -99,7 +99,8 @@ def standby(connection: CliConnection, grace: float | None, namespace: str, stat
     COMMAND receives the fencing token in QUORATE_FENCE. The exit code is that of COMMAND, or 126 or 127 if it could not
     start.
     """
-    file, command = options.pop("settings"), click.get_current_context().meta[COMMAND]
+    file = options.pop("settings")
+    command = click.get_current_context().meta[COMMAND]
     overrides = drop_unset(options)
     settings = parse_settings(overrides) if file is None else read_settings(file, overrides)
     if status:

@@ -40,10 +40,12 @@ def _execute(
     connection: CliConnection, action: BulkAction, options: dict[str, Any], *arguments: Any, **keywords: Any
 ) -> None:
     """Count the matching tasks, and apply the action to at most as many as the user has confirmed."""
-    dry_run, yes = options.pop("dry_run"), options.pop("yes")
+    dry_run = options.pop("dry_run")
+    yes = options.pop("yes")
     renamed = {"state_reason": "reason", "everything": "all"}
     selection: Any = {renamed.get(name, name): value for name, value in options.items() if value}
-    actions, output = connection.client().bulk, connection.output
+    actions = connection.client().bulk
+    output = connection.output
     matches = actions.preview(action, **keywords, **selection)
     if not dry_run:
         selection["cursor"] = matches.cursor

@@ -73,7 +73,8 @@ def _print(connection: CliConnection, event: dict[str, Any]) -> None:
         connection.output.line(event)
         return
     fields = {name: text for name, value in event.items() if (text := format_value(value))}
-    at, kind = fields.pop("at", ""), fields.pop("kind", fields.get("event", ""))
+    at = fields.pop("at", "")
+    kind = fields.pop("kind", fields.get("event", ""))
     click.echo("  ".join([f"{at:<24}", f"{kind:<12}", *(f"{name}={text}" for name, text in fields.items())]).rstrip())
 
 
@@ -91,7 +92,8 @@ def logs(connection: CliConnection, task: str, follow: bool, attempt: int | None
     and continues with the other attempts.
     """
     task = connection.resolve_task(task, consistency)
-    client, shown = connection.client(), 0
+    client = connection.client()
+    shown = 0
     is_joined = attempt is None and client.task(task).info(consistency).workflow is not None
     for part in client.logs(task, attempt=attempt, follow=follow, consistency=consistency):
         if connection.output.is_json:

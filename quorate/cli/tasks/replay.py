@@ -158,7 +158,8 @@ class _Report:
             self.rows.append({"id": task.id, "handler": task.handler, "version": task.version, "problem": problem})
 
     def show(self, output: Output) -> None:
-        unfinished, finished = self.counts["unfinished"], self.counts["finished"]
+        unfinished = self.counts["unfinished"]
+        finished = self.counts["finished"]
         if self.directory is not None:
             saved = f"Saved {unfinished + finished} journals in {self.directory}."
             click.echo(f"{saved} They contain arguments, results and signals.", err=True)
@@ -246,7 +247,9 @@ def _requiring_all_shards() -> Iterator[None]:
 
 def _list_unfinished(client: Client, selection: _Selection) -> tuple[set[str], set[str]]:
     """Return the IDs of the unfinished workflows, and those of the other tasks that workflows have submitted."""
-    workflows, children, parents = set(), set(), {}
+    workflows = set()
+    children = set()
+    parents = {}
     # A task that changes its state between two listings is found by the second pass.
     for state in _UNFINISHED * 2:
         for info in client.tasks(state=state, namespace=selection.namespace or ""):

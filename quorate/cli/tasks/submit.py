@@ -63,7 +63,8 @@ def submit(connection: CliConnection, handler: str | None, args: tuple[str, ...]
         return
     if not handler:
         raise click.UsageError("Specify HANDLER or --file.")
-    task, client = {"handler": handler, **given, "key": given.get("key") or new_key()}, connection.client()
+    task = {"handler": handler, **given, "key": given.get("key") or new_key()}
+    client = connection.client()
     try:
         if outbox:
             connection.output.record(arguments.submit_with_args(task, args, client.outbox.put))

@@ -147,7 +147,8 @@ def _describe_entry(entry: dict[str, Any], names: dict[str, Any]) -> dict[str, A
     elif row["event"] == "task" and entry.get("is_workflow"):
         row["event"] = "workflow"
     elif "accept" in entry:
-        row["name"], row["reason"] = entry["accept"], "other arguments were accepted"
+        row["name"] = entry["accept"]
+        row["reason"] = "other arguments were accepted"
     detail = " ".join(format_field(name, row.get(name)) for name in JOURNAL_DETAILS).strip()
     row["detail"] = _shorten(detail, DETAIL_CHARS)
     return row
@@ -228,9 +229,11 @@ def _print_list(connection: CliConnection, found: list[dict[str, Any]]) -> None:
 def choose_columns(tasks: list[dict[str, Any]], terminal_width: int | None) -> list[str]:
     """Choose the columns of a task list. A narrow terminal omits the details that `task show` prints."""
     if terminal_width is not None and terminal_width < FULL_TABLE_WIDTH:
-        columns, optional = ["id", "state", "handler"], ["waiting_for", "reason", "error"]
+        columns = ["id", "state", "handler"]
+        optional = ["waiting_for", "reason", "error"]
     else:
-        columns, optional = list(COLUMNS), ["waiting_for", "error"]
+        columns = list(COLUMNS)
+        optional = ["waiting_for", "error"]
         if len({info.get("namespace", "default") for info in tasks}) > 1:
             columns.insert(columns.index("handler"), "namespace")
         if tasks and all(info.get("attempt", 0) is None for info in tasks):
@@ -280,7 +283,8 @@ def update(connection: CliConnection, task_id: str, name: str, value: str, **opt
     VALUE is parsed as for `quorate task signal`. Exits with code 7 if the workflow rejects the update, ends without
     replying, or has not replied within --wait-timeout.
     """
-    handle, key = connection.client().task(task_id), options["key"] or new_key()
+    handle = connection.client().task(task_id)
+    key = options["key"] or new_key()
     print_reply(
         connection, key, lambda: handle.update(JsonSignal(name), value, key=key, timeout=options["wait_timeout"])
     )

@@ -56,7 +56,8 @@ def to_task_row(task: dict[str, Any]) -> dict[str, Any]:
     if row.pop("workflow", None) or row.get("is_workflow"):
         row["attempt"] = None
     if row.pop("is_waiting", False):
-        row["state"], row["peer"] = WAITING, None
+        row["state"] = WAITING
+        row["peer"] = None
     return row
 
 

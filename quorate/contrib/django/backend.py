@@ -319,7 +319,8 @@ def _find_task(client: Client, namespace: str, result_id: str) -> "TaskInfo | No
 
 def _attempts(client: Client, info: "TaskInfo") -> tuple[list[str], datetime | None]:
     """Return the peer of each attempt, or "" if the timeline no longer has it, and the start of the first attempt."""
-    peers, started_at = {info.attempt: info.peer}, info.started_at
+    peers = {info.attempt: info.peer}
+    started_at = info.started_at
     if info.attempt > 1:
         events = [event for event in client.diagnostics.timeline(info.id) if event.attempt and event.peer]
         peers = {event.attempt: event.peer for event in reversed(events)} | peers

@@ -42,7 +42,8 @@ def function_signature(task: Task) -> inspect.Signature:
 
 
 def encode_arguments(result: TaskResult) -> dict[str, Any]:
-    task, enqueued_at = result.task, result.enqueued_at
+    task = result.task
+    enqueued_at = result.enqueued_at
     metadata = Metadata(
         result.args, result.id, result.backend, int(task.priority), to_aware(task.run_after), to_aware(enqueued_at)
     )

@@ -106,7 +106,8 @@ def _create_provider(service_name: str) -> TracerProvider:
 
 
 def _create_exporter(name: str) -> SpanExporter:
-    variable, value = "OTEL_TRACES_EXPORTER", name
+    variable = "OTEL_TRACES_EXPORTER"
+    value = name
     if name == "otlp":
         variable = "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"
         if not os.environ.get(variable):

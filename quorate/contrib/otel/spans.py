@@ -88,7 +88,8 @@ def trace_staged_task(request: dict[str, Any]) -> Iterator[None]:
 
 
 def _send(request: dict[str, Any], operation: str) -> Iterator[None]:
-    handler, given = str(request.get("handler", "")), request.get("traceparent")
+    handler = str(request.get("handler", ""))
+    given = request.get("traceparent")
     attributes = _describe(handler, request.get("queue"), request.get("namespace"))
     attributes |= {"messaging.operation.name": operation, "messaging.operation.type": operation}
     parent = _extract(given) if isinstance(given, str) else None
@@ -108,7 +109,8 @@ def _send(request: dict[str, Any], operation: str) -> Iterator[None]:
 @attempt_middleware
 def trace_attempt(context: Context) -> Iterator[None]:
     """Record an attempt, its time in the queue, and the loss of the previous attempt."""
-    tracer, is_step = PROVIDER.get_tracer(), context.call_id != context.task
+    tracer = PROVIDER.get_tracer()
+    is_step = context.call_id != context.task
     timeline = () if is_step else context.timeline
     task = _describe(context.handler, context.queue, context.namespace, context.task)
     attributes: Attributes = {**task, "quorate.attempt": context.attempt, "quorate.phase": context.phase}
@@ -162,7 +164,8 @@ def _follow_attempts(context: Context, span: Span) -> Span:
 
 def _derive_trace(task: str) -> str:
     """Return the same `traceparent` in every attempt of a workflow whose submitter had none."""
-    digest, sampler = blake2b(task.encode(), digest_size=24).hexdigest(), getattr(PROVIDER.resolve(), "sampler", None)
+    digest = blake2b(task.encode(), digest_size=24).hexdigest()
+    sampler = getattr(PROVIDER.resolve(), "sampler", None)
     sampling = sampler and sampler.should_sample(otel_context.Context(), int(digest[:32], 16), "")
     return f"00-{digest[:32]}-{digest[32:]}-{'01' if sampling and sampling.decision.is_sampled() else '00'}"
 
@@ -218,7 +221,9 @@ def trace_outbox_delivery(delivery: OutboxDelivery) -> None:
         return
     attributes = _describe(delivery.handler, delivery.queue, delivery.namespace, delivery.task)
     attributes |= {"quorate.peer": delivery.peer, "quorate.outbox.entry": delivery.entry}
-    name, parent, start_ns = f"outbox {delivery.handler}", _extract(delivery.trace), _to_ns(delivery.accepted_at)
+    name = f"outbox {delivery.handler}"
+    parent = _extract(delivery.trace)
+    start_ns = _to_ns(delivery.accepted_at)
     span = PROVIDER.get_tracer().start_span(name, parent, attributes=attributes, start_time=start_ns)
     if delivery.rejection:
         _set_error(span, delivery.rejection.partition(":")[0], delivery.rejection)

@@ -114,6 +114,7 @@ def _on_begin(connection: Connection) -> None:
 
 def _list_open_transactions() -> Iterator[tuple[Connection, PoolProxiedConnection]]:
     for find_connection, find_pooled in _begun.get():
-        connection, pooled = find_connection(), find_pooled()
+        connection = find_connection()
+        pooled = find_pooled()
         if connection is not None and connection.in_transaction() and pooled is not None and pooled.is_valid:
             yield connection, pooled

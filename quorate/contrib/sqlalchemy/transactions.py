@@ -37,10 +37,13 @@ class _Commits:
         del self.pending[self._lengths.pop() if self._lengths else 0 :]
 
     def roll_back(self, *_: object) -> None:
-        self.pending, self._lengths = [], []
+        self.pending = []
+        self._lengths = []
 
     def commit(self, *, is_early: bool) -> None:
-        pending, self.pending, self._lengths = self.pending, [], []
+        pending = self.pending
+        self.pending = []
+        self._lengths = []
         for commit in pending:
             commit(is_early=is_early)
 
@@ -108,7 +111,8 @@ def _on_session_rollback(session: Session) -> None:
 def _on_session_end(session: Session, transaction: SessionTransaction) -> None:
     if (commits := session.info.get(_INFO_KEY)) is None:
         return
-    has_committed, commits.has_committed = commits.has_committed, False
+    has_committed = commits.has_committed
+    commits.has_committed = False
     if transaction.nested and has_committed:
         commits.release_savepoint()
     elif transaction.nested:

@@ -79,12 +79,14 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
     def _start(self) -> None:
         with translate_errors():
             client = HeartbeatClient(self._endpoints, self._timeout_s, self._namespace, self._credentials)
-        groups, thread = ToozGroups(client, self._member), ThreadPoolExecutor(1, "quorate-tooz")
+        groups = ToozGroups(client, self._member)
+        thread = ThreadPoolExecutor(1, "quorate-tooz")
         self._state = _DriverState(os.getpid(), client, groups, thread, {})
 
     def _stop(self) -> None:
         """Close the session, which releases everything that this member holds."""
-        state, self._state = self._require_started(), None
+        state = self._require_started()
+        self._state = None
         state.thread.shutdown()
         state.client.close()
 
@@ -197,7 +199,8 @@ class QuorateDriver(CoordinationDriverCachedRunWatchers):
 
 
 def _member_info(groups: ToozGroups, group_id: bytes, member_id: bytes) -> dict[str, Any]:
-    group, name = encode_name(group_id), encode_name(member_id)
+    group = encode_name(group_id)
+    name = encode_name(member_id)
     member = groups.members(group).get(name)
     if member is None:
         raise MemberNotJoined(group, name)

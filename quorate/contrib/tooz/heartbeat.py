@@ -52,7 +52,8 @@ class HeartbeatClient(Client):
 
         If it has expired and its locks are lost, open a new one and return False.
         """
-        before, self._session = self._session, self._renew(math.inf)
+        before = self._session
+        self._session = self._renew(math.inf)
         return self._session is before
 
     def acquire(self, kind: PrimitiveKind, name: str, owner: str, wait_s: float | None, **options: Any) -> Leadership:

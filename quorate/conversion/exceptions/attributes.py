@@ -174,7 +174,8 @@ def _find_enum_of(data: Mapping[str, Any]) -> type[enum.Enum] | None:
 
 
 def _decode_member(data: Mapping[str, Any]) -> enum.Enum:
-    cls, value = _find_enum_of(data), decode_untyped(data.get("value"))
+    cls = _find_enum_of(data)
+    value = decode_untyped(data.get("value"))
     for member in () if cls is None else cls.__members__.values():
         if member.value == value:
             return member

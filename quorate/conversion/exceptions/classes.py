@@ -77,7 +77,8 @@ def describe_changed_class(error: ErrorFields, *, was_raised_here: bool) -> str:
         error: The recorded error.
         was_raised_here: Whether the caller's own code raised it, so that its modules cannot be those of other peers.
     """
-    names, importable = error.get("classes", ()), error.get("importable", ())
+    names = error.get("classes", ())
+    importable = error.get("importable", ())
     if not importable:
         return ""
     resolved = _resolve_classes(error)
@@ -169,7 +170,8 @@ def _read_namespace(owner: object) -> Mapping[str, Any]:
 
 def _find_moved(name: str, root: type, bases: Sequence[str] = (), others: Collection[str] = ()) -> Any:
     """Return the only class that can be the named one in another module, or None. It is none of `others`."""
-    qualified_name, package = name.partition(":")[2], _package_of(name)
+    qualified_name = name.partition(":")[2]
+    package = _package_of(name)
     base_names = {base.partition(":")[2] for base in bases}
     namesakes = [
         cls

@@ -196,7 +196,8 @@ def _allocate(cls: Any, message: str, attributes: Mapping[str, Any], members: Se
 
 
 def _initialize(instance: Exception, origin: ErrorOrigin, attributes: Mapping[str, Any]) -> None:
-    plain, state = TaskFailedError(*origin), vars(instance)
+    plain = TaskFailedError(*origin)
+    state = vars(instance)
     had = {*origin.error.get("attributes", ()), *origin.error.get("omitted", ())}
     state.update({ORIGIN: origin, _MISSING: had - attributes.keys(), _DETAILS: attributes.get(VALIDATION_DETAILS)})
     if plain.traceback:

@@ -38,11 +38,14 @@ class PolledCondition:
         self._calls_cluster = False
 
     def is_met(self) -> bool:
-        world, started, reads = self._world, self._world.now, self._clock.reads
+        world = self._world
+        started = self._world.now
+        reads = self._clock.reads
         if started < self._next_check:
             return False
         result = self._condition()
-        self._reads_time, self._calls_cluster = self._clock.reads > reads, world.now > started
+        self._reads_time = self._clock.reads > reads
+        self._calls_cluster = world.now > started
         if self._calls_cluster:
             self._next_check = world.now + POLL_INTERVAL_S
         return result

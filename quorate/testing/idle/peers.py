@@ -52,7 +52,8 @@ class PeerActivity:
             serving: The serving peers.
             renewed: The IDs of the client sessions that will not expire.
         """
-        world, leader = self._world, self._world.leader()
+        world = self._world
+        leader = self._world.leader()
         if not self._has_settled(serving) or (leader is not None and not _is_leader_idle(leader, serving)):
             yield world.now
             return
@@ -65,13 +66,15 @@ class PeerActivity:
 
     def after_skip(self, seconds: float, serving: Mapping[str, Peer], renewed: Container[str]) -> None:
         """Advance the peers' application timers, and deliver the cluster time as a status reply would."""
-        world, leader = self._world, self._world.leader()
+        world = self._world
+        leader = self._world.leader()
         skipped_s = {host.id: seconds * host.clock.rate for host in world.hosts.values()}
         for peer in self._world.live_peers():
             peer.skip_time(skipped_s)
         if leader is None:
             return
-        leases, elapsed = leader.leader.leases, leader.replica.cluster_time.last_reported()
+        leases = leader.leader.leases
+        elapsed = leader.replica.cluster_time.last_reported()
         sessions = leases.client_ttls_s()
         leases.skip_time(skipped_s[leader.id], [name for name in sessions if name not in renewed])
         for peer in serving.values():
@@ -80,15 +83,18 @@ class PeerActivity:
 
     def _has_settled(self, serving: Mapping[str, Peer]) -> bool:
         """Return whether the peers have had enough time to react to the latest fault."""
-        world, peers = self._world, self._world.live_peers()
+        world = self._world
+        peers = self._world.live_peers()
         faults = [fault.spec.do for fault in world.active_faults]
         if not world.injected and not faults:
             return len(serving) == len(world.ids)
         boot_ids = [host.boot_id for host in world.hosts.values()]
         epoch = (world.injected.total(), faults, boot_ids, [peer.raft.term for peer in peers])
         if epoch != self._epoch:
-            self._epoch, self._changed_at = epoch, world.now
-        settings, waited_s = world.settings_of(world.ids[0]), world.now - self._changed_at
+            self._epoch = epoch
+            self._changed_at = world.now
+        settings = world.settings_of(world.ids[0])
+        waited_s = world.now - self._changed_at
         if SLOWNESS_FAULTS.intersection(faults):  # A slow leader resigns, but not before its minimum tenure.
             return waited_s > settings.leadership.min_tenure_s + settings.session_ttl_s
         if CLOCK_FAULTS.issuperset(faults) and len(peers) == len(world.ids):
@@ -98,7 +104,8 @@ class PeerActivity:
 
     def _skew_timers(self, leader: Peer) -> Iterator[float]:
         """Yield the times at which the leader's clock has drifted far enough from another one to cause a transfer."""
-        world, own = self._world, self._world.hosts[leader.id].clock
+        world = self._world
+        own = self._world.hosts[leader.id].clock
         limit_ms = leader.settings.max_skew_ms + SKEW_MARGIN_MS
         for other in (host.clock for host in world.live() if host.clock.rate != own.rate):
             drift = own.rate - other.rate
@@ -122,7 +129,8 @@ def _is_leader_idle(leader: Peer, serving: Mapping[str, Peer]) -> bool:
 def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str]) -> Iterator[float]:
     """Yield the time until each application timer of a peer on its own clock, or 0 if the peer is busy."""
     peer = host.live_peer
-    machine, elapsed = peer.machine, peer.replica.cluster_time.elapsed()
+    machine = peer.machine
+    elapsed = peer.replica.cluster_time.elapsed()
     yield peer.island.runner.wake_at() - peer.now()
     if peer.id not in serving:
         return
@@ -145,7 +153,8 @@ def _delays_s(host: SimHost, serving: Mapping[str, Peer], renewed: Container[str
 
 def _is_busy(peer: Peer) -> bool:
     """Return whether a serving peer has work in progress, or will find some without further input."""
-    replica, island = peer.replica, peer.island
+    replica = peer.replica
+    island = peer.island
     session = peer.machine.sessions[peer.id]
     free = min(session.slots - session.running, peer.attempts.slots - peer.attempts.held)
     keepalives = (peer.proctor, replica.keepalives, peer.client_keepalives)

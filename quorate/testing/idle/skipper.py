@@ -82,11 +82,14 @@ class IdleSkipper:
             unmet_until: For a condition that can depend on the time. Given the time at which a skip would end, it
                 returns the latest time up to then at which the condition is still false.
         """
-        world, quiet_since, activity = self._world, math.inf, (-1, -1)
+        world = self._world
+        quiet_since = math.inf
+        activity = (-1, -1)
         while self.end_of(limits) - world.now > MIN_SKIP_S:
             if world.run_until(condition, CHECK_INTERVAL_S):
                 return True
-            previous, activity = activity, (len(world.trace.events), self._handler_calls)
+            previous = activity
+            activity = (len(world.trace.events), self._handler_calls)
             timer = self._next_timer() if activity == previous else world.now
             if timer - world.now < MIN_SKIP_S:
                 quiet_since = math.inf
@@ -106,7 +109,8 @@ class IdleSkipper:
 
     def _next_timer(self) -> float:
         """Return the time of the next application timer, or a time too early for a skip if the cluster is not idle."""
-        earliest, too_early = math.inf, self._world.now + MIN_SKIP_S
+        earliest = math.inf
+        too_early = self._world.now + MIN_SKIP_S
         for timer in self._timers():
             earliest = min(earliest, timer)
             if earliest < too_early:

@@ -63,10 +63,13 @@ def replay_journals(path: str | PathLike[str], *handlers: Definition | ModuleTyp
     __tracebackhide__ = True
     modules = [each.__name__ for each in handlers if isinstance(each, ModuleType)]
     checker = DeployChecker(modules, [each for each in handlers if not isinstance(each, ModuleType)])
-    count, failed, lines = 0, 0, []
+    count = 0
+    failed = 0
+    lines = []
     for file, journal in read_journals(Path(path)):
         findings = checker.check(journal)
-        count, failed = count + 1, failed + bool(findings.problems)
+        count = count + 1
+        failed = failed + bool(findings.problems)
         lines += [f"{file}: {problem}" for problem in findings.problems]
         for warning in findings.warnings:
             warnings.warn(f"{file}: {warning}", ReplayWarning, stacklevel=2)
@@ -115,7 +118,8 @@ class DeployChecker:
 
     def check_child(self, child: SavedTask, blobs: Mapping[BlobId, bytes]) -> Findings:
         """Check the stored arguments of an unfinished task that a workflow has submitted."""
-        findings, versions = Findings(), self._list_versions(child.handler)
+        findings = Findings()
+        versions = self._list_versions(child.handler)
         findings.add_rejections([self._check_arguments(child, blobs, each) for each in versions])
         if not versions:  # Another application may serve it.
             findings.warnings.append(f"the local code has no task named {child.handler}")
@@ -136,7 +140,8 @@ class DeployChecker:
                 self._check_signal(journal, number, entry.event, versions, DryRun(), findings)
 
     def _check_started(self, journal: SavedJournal, entries: list[JournalEntry], findings: Findings) -> None:
-        name, version = journal.workflow.handler, journal.workflow.version
+        name = journal.workflow.handler
+        version = journal.workflow.version
         handler = self.registry.get(name, version)
         if not self._list_versions(name):
             findings.problems.append(f"the local code has no workflow named {name}")
@@ -182,7 +187,9 @@ class DeployChecker:
 
 def _compare_outcomes(journal: SavedJournal, run: DryRun, findings: Findings) -> None:
     """Report a change in what the workflow does after the last entry."""
-    outcome, status, recorded = run.outcome, journal.status, encode_json(journal.result)
+    outcome = run.outcome
+    status = journal.status
+    recorded = encode_json(journal.result)
     if isinstance(outcome, Failed):
         failure = f"the local code fails with {outcome.error.type}: {outcome.error.message}"
         if status in ("waiting", "succeeded"):

@@ -74,7 +74,8 @@ def download_journal(client: Client, task: str) -> SavedJournal:
     info, entries = _read_workflow(client, task)
     if info.workflow is None:
         raise JournalError(f"task {task} has no journal, because {info.handler} is not a workflow")
-    status, gaps = _find_status(info, entries), list[str]()
+    status = _find_status(info, entries)
+    gaps = list[str]()
     started_at = next((entry.at for entry in entries if entry.event == "started"), None)
     journal = SavedJournal(
         format=FORMAT,

@@ -120,7 +120,8 @@ class ModeDriver(Driver):
         busy_timeout_s: float = math.inf,
         unmet_until: Callable[[float], float] | None = None,
     ) -> bool:
-        workers, limit = self._workers, self.find_attempt_limit()
+        workers = self._workers
+        limit = self.find_attempt_limit()
 
         def is_over() -> bool:
             return condition() or workers.started > limit or self.failures.interruption is not None

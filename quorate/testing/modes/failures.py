@@ -53,7 +53,8 @@ class FailureLog:
             raise
 
     def raise_interruption(self) -> None:
-        interruption, self.interruption = self.interruption, None
+        interruption = self.interruption
+        self.interruption = None
         if interruption is not None:
             raise interruption
 

@@ -34,7 +34,8 @@ state = _RunnerState()
 
 @functools.cache
 def install(open_scope: Callable[..., Scope]) -> None:
-    run_case, run_suite = unittest.TestCase.run, unittest.TestSuite.run
+    run_case = unittest.TestCase.run
+    run_suite = unittest.TestSuite.run
 
     @functools.wraps(run_case)
     def run_case_in_scope(case: unittest.TestCase, *args: Any, **kwargs: Any) -> Any:

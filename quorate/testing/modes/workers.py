@@ -91,12 +91,15 @@ class _CallerRun(TaskRun):
         except PeerDied:
             return
         finally:
-            self._pool.active, self._running_on, self.ended = None, None, True
+            self._pool.active = None
+            self._running_on = None
+            self.ended = True
 
     def park(self) -> None:
         self.check_may_act()
         skipper = self._pool.skipper
-        self._running_on, self._is_resumed = None, False
+        self._running_on = None
+        self._is_resumed = False
         try:
             with switch_loop(None):
                 limits = skipper.limits(MAX_WAIT_S, math.inf)

@@ -75,7 +75,8 @@ PAGE_SIZE: Final = 20
 
 @page("reconciliation")
 async def show_reconciliation(request: PageRequest) -> View:
-    api, query = request.api, request.query
+    api = request.api
+    query = request.query
     phase = "settled" if query.get("phase") == "settled" else "open"
     selection = {"namespace": request.namespace, "phase": phase, "cursor": query.get("cursor")}
     conflicts = await api.get(reconciliation.LIST_CONFLICTS, limit=PAGE_SIZE, **selection)

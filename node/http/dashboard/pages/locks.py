@@ -63,7 +63,9 @@ async def show_barrier(request: PageRequest) -> View:
 @action("release-lock")
 async def release_lock(request: PageRequest) -> Redirect:
     """Evict the holder that the page showed. Its fencing token protects a later holder."""
-    kind, name, fence = request.choose("kind", KINDS), request.require("name"), request.require("fence")
+    kind = request.choose("kind", KINDS)
+    name = request.require("name")
+    fence = request.require("fence")
     if not (fence.isascii() and fence.isdigit() and len(fence) <= 16):
         raise invalid_field("fence", f"got {fence[:20]!r}, expected a fencing token")
     body = {"fence": int(fence), "reason": REASON}
@@ -76,7 +78,8 @@ async def release_lock(request: PageRequest) -> Redirect:
 @action("release-barrier")
 async def release_barrier(request: PageRequest) -> Redirect:
     name = request.require("name")
-    namespace, outcome = request.require("namespace"), request.choose("outcome", ("passed", "broken"))
+    namespace = request.require("namespace")
+    outcome = request.choose("outcome", ("passed", "broken"))
     # A cyclic barrier is reused. An outdated page must not end the wait of the next parties.
     current = await request.api.get(barriers.GET, name, namespace=namespace, consistency="linearizable")
     if str(current.generation) != request.require("generation"):

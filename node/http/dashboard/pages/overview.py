@@ -29,7 +29,8 @@ RELATED_PAGES: Final[dict[str, tuple[str, dict[str, str]]]] = {
 
 @page("overview")
 async def show_overview(request: PageRequest) -> View:
-    window, namespace = request.query.get("window", "5m"), request.namespace
+    window = request.query.get("window", "5m")
+    namespace = request.namespace
     statistics = await request.api.get(overview.STATISTICS, namespace=namespace, window=window)
     health = await request.api.get(overview.HEALTH, namespace=namespace)
     failures = await request.api.get(overview.FAILURES, namespace=namespace)
@@ -54,7 +55,8 @@ def _related_page(request: PageRequest, kind: str) -> tuple[str, str] | None:
 
 
 def _build_charts(statistics: StatisticsInfo) -> list[Chart]:
-    step_s, intervals = statistics.step, statistics.intervals
+    step_s = statistics.step
+    intervals = statistics.intervals
     if len(intervals) > 1 and intervals[-1].duration < step_s / 5:
         intervals = intervals[:-1]  # The rates of an interval that has just begun are mostly noise.
     intervals = intervals[-INTERVALS:]

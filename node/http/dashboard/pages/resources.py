@@ -49,7 +49,8 @@ async def list_schedules(request: PageRequest) -> View:
 
 @action("change-schedule")
 async def change_schedule(request: PageRequest) -> Redirect:
-    name, namespace = request.require("name"), request.require("namespace")
+    name = request.require("name")
+    namespace = request.require("namespace")
     change = request.choose("action", ("trigger", "pause", "resume"))
     if change == "trigger":
         run = await request.api.send(schedules.TRIGGER, name, namespace=namespace)

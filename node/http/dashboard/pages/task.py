@@ -138,7 +138,8 @@ async def change_task(request: PageRequest) -> Redirect:
 
 
 async def _send_signal(request: PageRequest) -> Redirect:
-    name, text = request.require("name").strip(), request.form.get("value", "").strip() or "null"
+    name = request.require("name").strip()
+    text = request.form.get("value", "").strip() or "null"
     try:
         value = msgspec.json.decode(text, type=msgspec.Raw)
     except (msgspec.DecodeError, RecursionError):
@@ -158,5 +159,7 @@ def list_attempts(events: Sequence[TimelineEventInfo]) -> list[Attempt]:
             attempts.append(Attempt(event.attempt, event.peer, event.at))
         elif event.kind in _ATTEMPT_OUTCOMES and attempts and attempts[-1].ended_at is None:
             last = attempts[-1]
-            last.ended_at, last.outcome, last.detail = event.at, _ATTEMPT_OUTCOMES[event.kind], event.detail
+            last.ended_at = event.at
+            last.outcome = _ATTEMPT_OUTCOMES[event.kind]
+            last.detail = event.detail
     return attempts

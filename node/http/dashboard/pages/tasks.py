@@ -118,7 +118,8 @@ async def _show_list(request: PageRequest, fixed_filters: dict[str, str]) -> Vie
     search = request.query.get("search", "").strip()
     if _TASK_ID.fullmatch(search.upper()):
         return Redirect(request.url("task", id=search.upper()))
-    filters, selection = request.filters((*FILTERS, "since")), request.filters(FILTERS) | fixed_filters
+    filters = request.filters((*FILTERS, "since"))
+    selection = request.filters(FILTERS) | fixed_filters
     context = {"filters": filters, "selection": selection, "periods": PERIODS}
     context |= {"actions": ACTIONS, "may_act": request.may(bulk.APPLY)}
     try:
@@ -147,7 +148,8 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
         return Redirect(request.back, "Select at least one task.", failed=True)
     as_of = (request.now + timedelta(milliseconds=1)).isoformat()
     available, skipped = await _find_shards(request, ids)
-    preview, counts = BulkPreviewInfo(name, 0, False, []), {}
+    preview = BulkPreviewInfo(name, 0, False, [])
+    counts = {}
     for shard in available:
         if preview.matched == MAX_BULK_TASKS:
             preview.more = True
@@ -170,7 +172,9 @@ async def confirm_bulk_action(request: PageRequest) -> View | Redirect:
 
 @action("change-tasks")
 async def apply_bulk_action(request: PageRequest) -> Redirect:
-    name, ids, as_of = request.choose("action", ACTIONS), request.form.getall("id", []), request.require("as_of")
+    name = request.choose("action", ACTIONS)
+    ids = request.form.getall("id", [])
+    as_of = request.require("as_of")
     counts = request.form.getall("count", [""])
     summary = BulkSummaryInfo(0, 0, 0, 0, None, "")
     confirmed = 0
@@ -218,7 +222,9 @@ async def _apply_to_end(api: ApiClient, body: Mapping[str, Any]) -> BulkSummaryI
                 raise
             return total
         _add_counts(total, part)
-        total.unknown, total.cursor, total.stopped = total.unknown + part.unknown, part.cursor, part.stopped
+        total.unknown = total.unknown + part.unknown
+        total.cursor = part.cursor
+        total.stopped = part.stopped
         if not part.matched or part.cursor is None or total.matched >= body["limit"]:
             return total
 
