@@ -20,7 +20,7 @@ SHARD_COLUMNS = ("shard", "state", "leader", "peers", "online", "live_tasks", "n
     cls=ClientCommand,
 )
 def status(connection: CliConnection) -> None:
-    """Show the cluster's health and its peers, as seen by the responding peer.
+    """Show the cluster's health and peers, as one peer sees them.
 
     In the output, `level` is the feature level, a version number that determines which features the peers may use.
     `unreachable` lists the members that this peer cannot reach. `lost_values` counts the large values of which no peer
