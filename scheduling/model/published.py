@@ -19,7 +19,7 @@ MAX_PUBLISHED_BYTES = 32 * 1024
 Moment = tuple[Count, Count, Count, Count]
 """Orders the values of one name.
 
-It counts the entries delivered, the timers fired since, the values set since, and `Publications.corrections`.
+It counts the entries delivered, the timers fired since, the values set since, and the retries with corrected code.
 """
 BEFORE_START: Moment = (0, 0, 0, 0)
 

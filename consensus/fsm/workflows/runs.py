@@ -123,9 +123,10 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         record.progress = status.progress or record.progress
         # The counts never fall. After a retry, the workflow may fail before it has read an answered update again, and
         # that update must not be withdrawn as unread.
-        highest = Counter(record.signals_read) | Counter(status.signals_read)
-        max_names = record.signals  # Only a faulty worker reports more names than there are signals.
-        record.signals_read = dict(sorted(highest.items())[:max_names])
+        if record.signals_read or status.signals_read:
+            highest = Counter(record.signals_read) | Counter(status.signals_read)
+            max_names = record.signals  # Only a faulty worker reports more names than there are signals.
+            record.signals_read = dict(sorted(highest.items())[:max_names])
         record.awaited = _find_awaited(store, record, status)
         record.undeclared_signals = status.undeclared_signals or record.undeclared_signals
     if status.published and record.version:
