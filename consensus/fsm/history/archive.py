@@ -79,7 +79,11 @@ def find_recent(store: Store, name: str) -> ArchivedRecord | None:
 
 
 def expire_recent(store: Store, timer: tuple[int, int]) -> None:
-    """Remove a record from the replicated state. From now on, only a search of the history finds it."""
+    """Remove a record from the replicated state. From now on, only a search of the history finds it.
+
+    `timer` is an item of `recent_expiry`. The removal is postponed while a staged task has the record's idempotency
+    key.
+    """
     _, end_seq = timer
     recent_records = store.history.recent_records
     recent = recent_records.records[end_seq]
@@ -105,7 +109,10 @@ def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name:
 
 
 def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> list[BlobId]:
-    """Add the archive of a task that is ending to the history, if it needs one. Return the blobs that it refers to."""
+    """Add the archive of a task that is ending to the history, if it needs one. Return the blobs that it refers to.
+
+    This sets `task.archive`. `dependencies` has the outcomes that a retry of a failed task needs.
+    """
     workflow = store.workflows.journals.records.get(task.id)
     checkpoints = store.checkpoints.records.get(task.id)
     if workflow is None and checkpoints is None and not dependencies:
@@ -143,7 +150,11 @@ def _find_blobs_in(archive: TaskArchive) -> list[BlobId]:
 
 
 def _find_started_copy(store: Store, task: TaskId, footprint: Footprint | None) -> ArchiveCopy | None:
-    """Return the complete or partial copy of an archive. That of the task's earlier failure does not count."""
+    """Return the complete or partial copy of the archive at `footprint`, or None.
+
+    A task that fails, is retried and fails again gets a new archive. Copies are stored by task ID, so `first_seq` is
+    compared to rule out a copy of the earlier archive.
+    """
     copy = store.history.archive_copies.records.get(task)
     return copy if copy is not None and footprint is not None and copy.first_seq == footprint.first_seq else None
 
@@ -172,7 +183,11 @@ def count_received(store: Store, task: Task) -> int:
 
 
 def restore(store: Store, command: RestoreArchive) -> None:
-    """Add a part to the copy of an archive. Ignore a part that is not the next one, because peers may compete."""
+    """Add one part of an archive to its copy in the replicated state, and install the archive after the last part.
+
+    An archive can be too large for one command, so a peer reads it from its history and proposes the parts in order.
+    Several peers may do so at once, so any part other than the next one is ignored.
+    """
     task = command.task
     footprint = command.archive
     if task in store.tasks.records or not retention.is_retained(store, footprint):
@@ -204,6 +219,7 @@ def _decode_valid(task: TaskId, parts: Sequence[bytes]) -> TaskArchive:
     """Decode the archive that a command has supplied. Reject one that `save` cannot have written for `task`."""
     with suppress(*DECODE_ERRORS):
         archive = decode_archive(b"".join(parts))
+        # A task that is not a workflow has no journal. An empty record in its place checks that it has no chunks.
         workflow = archive.workflow or WorkflowRecord(task, is_closed=True)
         has_own_checkpoints = archive.checkpoints is None or archive.checkpoints.task == task
         if has_own_checkpoints and workflow.task == task and _is_closed_journal(workflow, archive.chunks):
@@ -212,7 +228,11 @@ def _decode_valid(task: TaskId, parts: Sequence[bytes]) -> TaskArchive:
 
 
 def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -> bool:
-    """Return whether a record and its chunks agree, and describe a workflow that has ended."""
+    """Return whether a record and its chunks agree, and describe a workflow that has ended.
+
+    The archive comes from a command, so this checks what other code assumes: that the chunks are consecutive, that the
+    record's totals match them, and that the record refers to no children or backlog.
+    """
     length = 0
     for number, chunk in enumerate(chunks):
         is_next = (chunk.task, chunk.number, chunk.start) == (record.task, number, length)
@@ -239,7 +259,11 @@ def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:
 
 
 def keep_copy(store: Store, task: TaskId) -> None:
-    """Keep the copy of a failed task's archive until a retry, because it now differs from the archive."""
+    """Keep the copy of a failed task's archive for the retention period of failures, or until a retry.
+
+    An operator's choice of a checkpoint changes only the copy, because rows of the history never change. The choice
+    would be lost if the copy expired as usual.
+    """
     if (copy := store.history.archive_copies.records.get(task)) is not None:
         with store.history.archive_copies.edit(copy):
             copy.until_elapsed = store.now.elapsed + retention.retention_ms(store, is_failure=True)

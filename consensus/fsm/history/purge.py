@@ -47,7 +47,11 @@ def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
 
 
 def is_needed(store: Store, task: TaskId) -> bool:
-    """Return whether an unfinished or staged task depends on an ended one, which therefore cannot be purged."""
+    """Return whether an unfinished or staged task depends on an ended one, which therefore cannot be purged.
+
+    A task whose dependents have not all been notified of its end is needed too. A task with dependents always has a
+    tombstone, so one without a tombstone is not needed.
+    """
     tombstone = store.history.tombstones.records.get(task)
     has_dependents = task in store.graph.dependents or task in store.staging.index.needed
     return tombstone is not None and (has_dependents or tombstone.notify_state is not NotifyState.COMPLETE)

@@ -133,7 +133,12 @@ def current_age(store: Store) -> int:
 
 
 def find_floor(store: Store, age: int) -> RetentionFloor:
-    """Return the limits at or below which rows have expired, at an age of the cluster without revoked downtime."""
+    """Return the floor of the history, which tells the expired rows from the retained ones.
+
+    A row has expired if its `ended_age` is at most the floor's age for its pool, or if a lack of capacity has raised
+    the floor of its share to its `end_seq`. `age` is the cluster's age without the downtime that a clock correction has
+    disproved, as `current_age` returns it.
+    """
     # A retention period that was extended does not bring back the rows that had expired before.
     history_age = max(age - store.bounds.history_ms, store.now.history_kept_from - 1)
     failure_age = max(age - retention_ms(store, True), store.now.failures_kept_from - 1)
@@ -141,7 +146,11 @@ def find_floor(store: Store, age: int) -> RetentionFloor:
 
 
 def record_floor(store: Store) -> None:
-    """Make the expiry of rows final before the limits change, because some peers may have deleted them already."""
+    """Store the age up to which rows have expired under the current limits. Call this before the limits change.
+
+    If the retention period grows from one day to seven, peers may already have deleted the rows that are two days old.
+    Those rows must stay expired on all peers.
+    """
     clocks = store.now.adjustments
     # Peers delete nothing on account of downtime that a clock correction has disproved or may yet disprove.
     floor = find_floor(store, store.age - clocks.revoked_ms - clocks.unconfirmed_ms)
@@ -185,7 +194,11 @@ def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> 
 
 
 def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
-    """Stop counting the oldest block of a share, whose retention period has ended. Delete a share that has none."""
+    """Stop counting the oldest block of a share, whose retention period has ended. Delete a share without blocks.
+
+    `timer` is an item of `HistoryPool.expiring`. An empty share is deleted only by a later call, when its `floor_age`
+    has expired too, because peers need its `floor` until then.
+    """
     _, namespace = timer
     share = store.history.shares.records[is_failure, namespace]
     if share.blocks:
@@ -270,13 +283,18 @@ def enforce_limits(store: Store) -> None:
 
 
 def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> None:
-    """Expire the oldest block of a share to make room, and release the blobs of its rows."""
+    """Expire the oldest block of a share to make room, and release the blobs of its rows.
+
+    `limit` names the limit that was exceeded, for the report of the early expiry.
+    """
     with store.history.shares.edit(share):
         block = _pop_block(share)
         # The floor tells every peer to delete the share's rows up to this one.
         share.floor = block.last_seq
         share.floor_age = block.until_age
-    with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace  # The sorted `end_seq` of the rows.
+    # For each namespace, this has the ascending `end_seq` of the rows that refer to blobs. Dropping a row removes it
+    # from this index, so the loop advances.
+    with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace
     while share.namespace in with_blobs and with_blobs[share.namespace][0] <= share.floor:
         store.history.blob_rows.drop(with_blobs[share.namespace][0])
     # Nothing is lost early if the block's retention period has ended anyway.
@@ -337,7 +355,11 @@ def is_retained(store: Store, footprint: Footprint) -> bool:
 
 
 def delete_rows(store: Store, footprint: Footprint) -> None:
-    """Delete rows from the history of every peer, and free their capacity and their blobs."""
+    """Delete rows from the history of every peer, and free their capacity and their blobs.
+
+    This only marks the rows in the bitmap and lists them in `store.output.purged`. Each peer then deletes them from its
+    own database.
+    """
     block = find_block(store, footprint)
     # Rows that have expired or were deleted before must not be subtracted from the totals again.
     if block is None or is_purged(store, footprint.first_seq):

@@ -34,7 +34,8 @@ def add_row(
     `archived_blobs` are the blobs of the task's archive, which the row keeps too. `notify_state` says whether
     dependents must still be told of the end, and `notified_seq` is the last one that was told.
     """
-    # The first row of a task directly follows its archive, and the two must expire together.
+    # A task that has just ended has no `end_seq` yet, and `archive.save` has just added its archive. The row must join
+    # the archive's block, so that the two expire together. A row from `replace_row` comes later, and cannot.
     follows_archive = task.archive is not None and not task.end_seq
     store.now.end_seq += 1
     task.end_seq = store.now.end_seq

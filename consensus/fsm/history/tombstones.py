@@ -30,9 +30,11 @@ def _lifetime_reduction_ms(store: Store) -> int:
 def expire(store: Store, _item: object) -> bool:
     """Let the oldest tombstone expire, and return whether it was deleted.
 
-    A tombstone that another task still needs only leaves the expiry queue, and is deleted later. Returning False keeps
-    that from counting as a housekeeping step. A peer that restores a snapshot queues the tombstone again, and would
-    otherwise use up its budget of steps sooner than the other peers.
+    A tombstone that another task still needs only leaves the expiry queue. `drop_if_unused` deletes it later.
+
+    Housekeeping performs a limited number of steps per log entry, and counts this call only if it returns True. A peer
+    that restores a snapshot queues the needed tombstones again, and so makes calls that the other peers do not. If
+    those counted, it would reach the limit sooner, and its state would diverge.
     """
     tombstone = store.history.pop_oldest_tombstone()
     if tombstone.until_elapsed > store.now.elapsed:
@@ -59,8 +61,12 @@ def next_removal(store: Store, timer: tuple[int, object]) -> int:
 def when_idle(next_due: Callable[[Store, Any], int | None], store: Store, item: object) -> int | None:
     """Return the cluster monotonic time (ms) at which an idle leader appends an entry for an expiry of this module.
 
+    `next_due` returns the time at which the item expires. Any log entry after that time removes it, so an entry of its
+    own is needed only in an idle cluster, and is delayed by up to `IDLE_DELAY_MS`.
+
     The delay keeps a cluster from writing to disk after every burst of tasks. It does not apply while the tombstones
-    exceed their size limit, and it does not keep a task visible beyond the retention period of the history.
+    exceed their size limit. It is shortened if the history's retention period is shorter, because a task remains
+    visible for as long as it has a tombstone.
     """
     due = next_due(store, item)
     if due is None or _lifetime_reduction_ms(store):

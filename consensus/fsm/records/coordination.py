@@ -191,6 +191,7 @@ class LockIndex:
         """Add or remove a holder or waiter. `limit` is the number of permits of its lock or semaphore."""
         address = ticket.address
         number = ticket.number
+        # A holder has a fencing token, and a waiter has none yet.
         if ticket.fence:
             self.holders.adjust(address, number, change)
             # A share of 0 means exclusive use, which takes all permits.
@@ -207,7 +208,8 @@ class LockIndex:
         self.parties.adjust(ticket.party, number, change)
         if ticket.is_revoked:
             self.revoked.adjust(ticket.lease, number, change)
-        # Only a request for several locks is listed.
+        # Only the tickets of a request for several locks are listed. Such a ticket either follows the request's first
+        # ticket, or has further locks to acquire.
         if ticket.first != number or ticket.remaining:
             self.by_request.adjust(ticket.first, number, change)
 

@@ -146,7 +146,10 @@ class HistoryIndex:
                 del self._floors[share.id]
 
     def add_usage(self, share: HistoryShare, size_bytes: int, tasks: int) -> None:
-        """Change the totals of a share and of its pool together. The amounts can be negative."""
+        """Change the totals of a share and of its pool together. The amounts can be negative.
+
+        The caller must have touched the share. The rankings only note it, and sort it again when they are next asked.
+        """
         share.size_bytes += size_bytes
         share.tasks += tasks
         pool = self.failures if share.is_failure else self.ordinary

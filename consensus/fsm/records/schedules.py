@@ -63,9 +63,11 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
         return next((source for source in self.sources if source.peer == peer), None)
 
     def can_expire(self, peer: str, *, is_member: bool) -> bool:
-        """Return whether the declaration of an offline peer may be dropped.
+        """Return whether an offline peer's declaration of this schedule may be dropped.
 
-        A paused schedule is kept for a member, so that it is still paused if the member returns with the same code.
+        The declaration of a peer that has left the cluster may always be dropped. That of a member may be dropped only
+        if it is `outdated`, which means that another peer has stopped declaring the schedule in the meantime. Even
+        then, a paused schedule is kept, so that it is still paused if the member returns with the same code.
         """
         source = self.source_of(peer)
         return source is not None and (not is_member or (source.outdated and not self.paused))
@@ -124,7 +126,10 @@ class ScheduleIndex:
             self.uncomputed.adjust(schedule.address, schedule, change)
 
     def adjust_run(self, full_name: str, run: TaskId, change: int) -> None:
-        """Add or remove one entry of `runs`. The schedule may have been deleted."""
+        """Add or remove one entry of `runs`, and update whether the schedule's queued run or retry may start.
+
+        A run can outlast its schedule, so the schedule may no longer exist.
+        """
         self.runs.adjust(full_name, run, change)
         self._update_retryable(full_name)
         namespace, _, name = full_name.partition("/")

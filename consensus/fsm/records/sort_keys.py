@@ -1,5 +1,12 @@
 """Integer sort keys for ready tasks and timers.
 
+A key packs several values into one integer, and the lowest key goes first. From the most significant to the least, the
+key of a ready task has its negated priority, its start rank (only in a `start_key`), the time at which it became ready,
+and its sequence number (`seq`).
+
+The *start rank* is the fencing token with which a workflow has started, and its children share it. A task is *promoted*
+to the highest priority when others have overtaken it for too long, so that it does not starve.
+
 Invariant: a task's key does not change while the task is in the ready queue. Code that changes an input of the key must
 remove the task first. Keys are computed and never stored.
 """
@@ -64,7 +71,11 @@ def start_key(task: Task) -> int:
 
 
 def rank_offset_of(task: Task) -> int:
-    """Return how far the `start_key` of a workflow or a child is below its `order_key`."""
+    """Return how far the `start_key` of a workflow or a child is below its `order_key`.
+
+    The earlier the rank, the larger the offset, and the sooner the task starts. A workflow that has not started has no
+    rank and gets an offset of 0, so it goes last within its priority.
+    """
     if task.deadline_ms and priority_offset_of(task) > 0:
         rank = 0  # A near deadline goes before every rank.
     else:
@@ -111,6 +122,7 @@ def priority_in(key: int) -> int:
 def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts]) -> int | None:
     """Return the `seq` of the oldest task in `queues` that has a lower priority and was ready before the given time.
 
+    Each queue has the `order_key`s of one scheduling class or throttle. `ready_before` is in cluster monotonic time.
     Return None if there is no such task.
     """
     oldest = limit = with_seq(ready_before, 0)

@@ -182,6 +182,9 @@ class IdIndex:
     """Task IDs, ordered by a signed 64-bit number.
 
     The numbers are stored in arrays, so an entry takes about 20 bytes. A dict and a sorted list would take 90.
+
+    The entries are divided into sorted *chunks*, so that an insertion moves few of them. `_numbers[chunk]` and
+    `_ids[chunk]` are parallel sequences, and a binary search of `_bounds` finds the chunk for a number.
     """
 
     __slots__ = ("_bounds", "_ids", "_numbers", "size")

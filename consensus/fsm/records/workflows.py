@@ -10,7 +10,12 @@ from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, FencingToken, TaskError, TaskId
 
 InheritedFate = Literal["drop", "pass_on", "discard"]
-"""What becomes of the signals for which a run was started, if it ends without reading them."""
+"""What becomes of the signals for which a run was started, if it ends without reading them.
+
+- `drop`: they start no further run, and wait in a failed run for a manual retry. This is the initial value.
+- `pass_on`: they go to the next run. This is set once the run has read a signal with start, is cancelled or has ended.
+- `discard`: they are given up, because the run was cancelled by force.
+"""
 _decode_entries = msgspec.msgpack.Decoder(list[JournalEntry]).decode
 
 
@@ -23,12 +28,14 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     length: Count = 0
     size_bytes: Count = 0
     chunks: Count = 0
+    """The number of `JournalChunk` records, which hold the `length` entries and their `size_bytes`."""
     restarts: Count = 0
     version: str = ""
     """The pinned handler version, or "" while the journal has no `Started` entry."""
     children: list[TaskId] = []
     """The children whose `Ended` entry is outstanding."""
     signals: Count = 0
+    """The number of `Signalled` entries in the journal, including the read and the withdrawn ones."""
     signals_read: dict[str, Count] = {}
     """The highest counts that `WorkflowStatus.signals_read` has had. A retry may deliver these signals again."""
     signals_passed_on: Count = 0
@@ -36,12 +43,14 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     inherited_until: Count = 0
     """The highest `backlog_number` of the signals for which this run was started."""
     seen: Count = 0
+    """The highest number of journal entries that any attempt has reported as processed."""
     progress: tuple[float, float | None, str] | None = None
     next_number: Count = 0
     """The lowest `AppendJournal.number` that the current attempt has not used."""
     waiting_for: str | None = None
     """The reason of the suspension, or None if the workflow is not suspended."""
     hold: Hold = ""
+    """Why the workflow is held or stalled, or "" if it is neither."""
     timed_out: bool = False
     """Whether an attempt has timed out and the workflow has not advanced since."""
     cancellation: str | None = None

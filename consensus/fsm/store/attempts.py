@@ -104,7 +104,10 @@ class ReconciliationTables:
         self.conflicts = StateTable[int, ConflictRecord](ConflictRecord, "number", index=self._index_conflict)
 
     def adjust_awaited(self, task: TaskId, change: int) -> None:
-        """Make the conflicts that await a task due when it ends, and no longer due when it is retried."""
+        """Make the conflicts that await a task due when it ends, and no longer due when it is retried.
+
+        `change` is -1 when the task leaves the table of unfinished tasks, and 1 when it enters it.
+        """
         for number in self.index.awaiting[task]:
             self.index.due.include(number, change < 0)
 

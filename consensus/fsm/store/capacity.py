@@ -115,7 +115,8 @@ def slot_usage(store: Store, session: PeerSession, for_async: bool) -> SlotUsage
         limit = async_limit if for_async else limit - async_limit
     # Sync handlers need a thread each. Their slots beyond the threads hold only prefetched attempts.
     workers = min(info.threads, limit) if info.threads and not for_async else limit
-    # A claim is checked only against the total, so the other kind may have taken more than its part.
+    # A claim is checked only against the peer's total, so async attempts may occupy slots of the sync limit, or the
+    # reverse. The free slots of one kind are therefore also limited by the free slots in total.
     free = min(limit - running, session.slots - session.running)
     return SlotUsage(running, free, workers)
 

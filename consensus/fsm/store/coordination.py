@@ -85,9 +85,10 @@ class Leases:
         self.orphaned_keys.include(value.address, change > 0 and self._has_ended(value.session))
 
     def _has_ended(self, lease: str) -> bool:
-        """Return whether a lease has lost what it owns.
+        """Return whether the locks and keys of a lease must be released.
 
-        An attempt that is no longer current, but whose handler is still stopping, keeps that until the handler ends.
+        This differs from `not is_alive` for a cancelled or timed-out attempt whose handler is still stopping. Such an
+        attempt can acquire nothing more, but keeps what it has until the handler ends.
         """
         if self.is_alive(lease):
             return False

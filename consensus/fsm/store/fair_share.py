@@ -67,11 +67,16 @@ class FairScheduler(Generic[C]):
         """(virtual time, name) of each idle namespace or queue that has recently used more than its share."""
 
     def add(self, member: C, is_loading: bool = False) -> None:
-        """Start scheduling a namespace or queue that now has ready tasks. During a restore, only register it."""
+        """Start scheduling a namespace or queue that now has ready tasks.
+
+        With `is_loading`, a snapshot is being restored and the virtual times may not be loaded yet, so `restore` sets
+        and indexes them later.
+        """
         self.members[member.name] = member
         if is_loading:
             return
-        # A member that has recently used more than its share resumes from there. Any other starts at the clock.
+        # A member that was ahead of the clock when it became idle is in `_idle`, and resumes from its stored time
+        # unless the clock has passed it. Any other has no stored time, and starts at the clock.
         recorded = self._stored_time(self._key(member.name)) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, member.name))
@@ -101,7 +106,9 @@ class FairScheduler(Generic[C]):
         elif member.virtual_time:  # It will restart at the clock, so it needs no record. A time of 0 has none.
             self._shares.drop(self._key(member.name))
         if not self.members and (self.clock or self._idle.head):
-            # Nobody competes any more, so the accounts start again from zero, a bounded number at a time.
+            # No member has ready tasks, so past usage no longer matters and its records can be deleted. One call
+            # deletes a limited number, to keep the log entry cheap. The clock is reset only after the last of them,
+            # because the stored times are compared with it.
             for _ in range(min(IDLE_DROP_BATCH, len(self._idle))):
                 self._drop_first_idle()
             if not self._idle.head and self.clock:
@@ -134,7 +141,11 @@ class FairScheduler(Generic[C]):
     def iter_keys(
         self, names: Collection[str], keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]
     ) -> Iterator[int]:
-        """Lazily yield the sort keys of the named members' tasks, in the order in which fair sharing starts them."""
+        """Lazily yield the sort keys of the named members' tasks, in the order in which fair sharing starts them.
+
+        `keys_of` yields the keys of one member in their own order, and `weight_of` returns the weight for a member's
+        name.
+        """
         if len(names) == 1:
             (only,) = names
             return keys_of(self.members[only])
@@ -154,6 +165,9 @@ class FairScheduler(Generic[C]):
 
         `order` has the members, least served first. Each is examined only when its turn comes, so that taking a few
         keys is cheap however many members there are.
+
+        The heap has (simulated virtual time, name, next key, remaining keys) of each member that has been examined. The
+        real virtual times do not change.
         """
         heap: list[tuple[int, str, int, Iterator[int]]] = []
 

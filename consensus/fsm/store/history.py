@@ -94,7 +94,10 @@ class HistoryTables:
         self.tombstone_expiry = deque(sorted(self.tombstone_expiry, key=itemgetter(2)))
 
     def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
-        """Count a tombstone, let it hold its task's idempotency key, and queue its notifications and its expiry."""
+        """Count a tombstone, let it hold its task's idempotency key, and queue its notifications and its expiry.
+
+        `change` is 1 when the tombstone enters its table, and -1 when it leaves, which reverses all this.
+        """
         if tombstone.result and REFERENCE_MARKER in tombstone.result:
             self._blobs.count(tombstone.id, tombstone.result, change)
         self.live_bytes += change * tombstone.size

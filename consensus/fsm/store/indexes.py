@@ -1,5 +1,8 @@
 """In-memory indexes of timers, idempotency keys and resource usage, which are rebuilt on restore.
 
+A *packed* task is a waiting task that is stored in encoded form to save memory (see `task_records.py`). An `adjust`
+method adds a task to an index if `change` is 1, and removes it if `change` is -1.
+
 Invariants:
 - A timer is removed as soon as it no longer applies. Times on different clocks are never compared.
 - The lookup of a task's idempotency key is exact. A match by hash is checked against the task's record, and a key whose
@@ -101,7 +104,10 @@ class TaskTimers:
         self.adjust_limits(task, 1)
 
     def stop_expiry(self, task: Task) -> None:
-        """Keep an unfinished task from expiring. The caller must have marked the task as changed."""
+        """Remove the expiry time of a task that starts, because only a task that has never started can expire.
+
+        The caller must have marked the task as changed.
+        """
         if task.runtime is not None and task.runtime.limits.expires_at_ms:
             with self.edit_limits(task) as runtime:
                 runtime.limits = runtime.limits.without_expiry()
@@ -149,7 +155,7 @@ class KeyIndex:
         del self._by_key[key]
 
     def pack(self, task: Task) -> None:
-        """Replace the key of an unfinished task with its hash."""
+        """Replace the key of an unfinished task with its hash, unless another key already has that hash."""
         key = (task.namespace, task.key)
         if self._by_key.get(key) == task.id and self._by_hash.add(hash(key), task.id):
             del self._by_key[key]

@@ -3,6 +3,10 @@
 Tasks are organized by namespace, queue and scheduling class. A scheduling class holds the tasks with the same handler,
 resource requests and constraints.
 
+A task is represented by an integer sort key, and lower keys start first. Its `order_key` sorts by priority and then by
+waiting time. Its `start_key` is the same for a *plain* task, which is neither a workflow nor the child of one. For the
+others, it also puts the work of the workflows that started earlier first (see `records/sort_keys.py`).
+
 Invariants:
 - Namespaces, and the queues within each, are ordered by virtual time (see `fair_share`). Tasks within a queue are
   ordered by `start_key` across all classes. With one namespace and one queue, this is a single total order.
@@ -64,8 +68,12 @@ def _merge_classes(
 ) -> Iterator[int]:
     """Yield the sort keys of one queue's tasks for `handlers` that pass `select`, in the order of their starts.
 
-    `fence` is the latest fencing token. Every start changes it, so it decides whose turn it is without any state.
-    Workflows take turns with plain tasks, and those woken by timers with all others, so that no group starves.
+    The classes form three groups: workflows that timers have woken, other workflows with their children, and plain
+    tasks. The last two take turns with each other, and their merged sequence takes turns with the first, so that no
+    group starves.
+
+    `fence` is the latest fencing token. Every start changes it, so it serves as a deterministic coin toss for which
+    group has the first turn, and no turn has to be stored.
     """
     # Iterate over the shorter collection, because a peer may have thousands of handlers.
     names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
@@ -85,7 +93,8 @@ def _merge_classes(
                 plain.append(keys)
     others = workflows or plain
     if workflows and plain:
-        # `is_turn` selects about every second token. Doubling it makes these turns independent of those below.
+        # `is_turn` hashes the token, and is true for about half of them. This toss uses `2 * fence`, so that it does
+        # not always agree with the toss for the woken workflows below.
         others = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
     if woken and others:
         return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
@@ -94,9 +103,11 @@ def _merge_classes(
 
 
 def _take_turns(leading: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
-    """Merge two ascending sequences of sort keys. In every second place, `others` go first if the priority is equal.
+    """Merge two ascending sequences of sort keys, but give every second place to `others` if priorities allow it.
 
-    `may_overtake` says whether the first place is such a place.
+    In such a place, the next key of `others` goes first even if it is higher, provided that both tasks have the same
+    priority. `may_overtake` says whether the first place is such a place. If it is false, `leading` is [1, 2, 3] and
+    `others` is [8, 9], all of one priority, the result is 1, 8, 2, 9, 3.
     """
     leading = iter(leading)
     others = iter(others)
@@ -189,7 +200,12 @@ class ReadyQueue:
         self._loading = False
 
     def adjust(self, task: Task, change: int) -> None:
-        """Add a task if `change` is 1, or remove it if `change` is -1."""
+        """Add a task if `change` is 1, or remove it if `change` is -1.
+
+        This also updates the counts, enters or removes the task's queue and namespace in fair sharing, and notes the
+        change in `added` or `removed`. `ClaimableTasks`, the view of the tasks that may start now, reads those after
+        each log entry.
+        """
         # The key of a task without options is built inline, because most tasks are of that kind.
         is_plain = task.options is None and task.runtime is None
         key = (task.namespace, task.queue, task.handler) if is_plain else _class_key(task)
@@ -197,7 +213,8 @@ class ReadyQueue:
         if task.runtime is not None and task.runtime.has_journal:
             task_class.may_be_pinned = True
         sort_key = order_key(task)
-        # Workflows and their children are indexed twice: by their waiting time, and by their `start_key`.
+        # Workflows and their children are indexed twice. `by_wait` has the `order_key`, with which the task that has
+        # waited longest is found, and `keys` has the `start_key`, which the subtraction yields.
         if task_class.by_wait is not None:
             task_class.by_wait.adjust(sort_key, change)
             sort_key -= rank_offset_of(task)
@@ -268,7 +285,8 @@ class ReadyQueue:
     def iter_seqs(self, among: ClassSelection, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
         """Yield the sequence numbers of the ready tasks for `handlers`, in the order in which they should start.
 
-        The filter `select` is called at most once for each class in `among`. Each task costs O(log n).
+        Only the classes in `among` are considered, and the filter `select` is called at most once for each. Each task
+        costs O(log n). The tasks stay in the queue.
         """
         offered = dict.fromkeys(handlers)
         weight_of = self._weight_of

@@ -324,7 +324,11 @@ class Store(Tables):
         self.is_routine = True
 
     def end_entry(self) -> None:
-        """Pack the tasks that were only read, and update the state hash if many records have changed."""
+        """Pack the tasks that were only read, and update the state hash if many records have changed.
+
+        Reading a packed task during a log entry unpacks it, so this bounds the memory that such tasks take. See
+        `task_records.py`.
+        """
         self.tasks.records.is_applying = False
         self.tasks.records.trim_cache(self.tasks.touched)
         for table in self._high_churn_tables:
@@ -462,7 +466,11 @@ class Store(Tables):
 
     @contextmanager
     def reorder(self, task: Task) -> Iterator[None]:
-        """Let the caller change what determines an unfinished task's position in the ready queue."""
+        """Let the caller change what determines an unfinished task's position in the ready queue.
+
+        This marks the task as changed. A ready task leaves its indexes for the duration of the block, because it can be
+        found there only by its old sort key. The block must not change the task's state.
+        """
         self.tasks.touch(task.id)
         if task.state is READY:
             self.leave(task)
@@ -591,13 +599,21 @@ class Store(Tables):
             self.throttle_index.adjust_holder((attempt.namespace, attempt.throttle), attempt.task, change)
 
     def _list_ready_behind(self, attempt: StoppingAttempt) -> list[Task]:
-        """List the ready tasks that wait for a stopping attempt: the holders of its unique key, or its own task."""
+        """List the ready tasks that wait for a stopping attempt: the holders of its unique key, or its own task.
+
+        If the attempt has a unique key and its task is unfinished, that task is normally one of the holders. If the
+        task has ended, a newer task with the key must wait in its place.
+        """
         seqs = self.unique_keys.holders.get(attempt.unique_key) if attempt.unique_key else None
         tasks = [self.by_seq[seq] for seq in seqs] if seqs else [self.tasks.records.get(attempt.task)]
         return [task for task in tasks if task is not None and task.state is READY]
 
     def _note_quota_usage(self, namespace: str) -> None:
-        """Make `ClaimableTasks` evaluate a namespace again if it is at or just below its quota of running tasks."""
+        """Make `ClaimableTasks` evaluate a namespace again if it is at or just below its quota of running tasks.
+
+        Call this after an attempt has started or stopped, because that may have blocked or unblocked the namespace's
+        ready tasks. `known.running` is the quota, and 0 means that there is none.
+        """
         known = self.namespaces.records.get(namespace)
         # The 1 covers a release that has just taken the namespace below its quota.
         if known is not None and 0 < known.running <= self.attempts_in(namespace) + 1:

@@ -1,5 +1,7 @@
 """The tables that hold the replicated records, and the state hash.
 
+The state hash is the sum of the hashes of all records. Peers compare it to detect that their states have diverged.
+
 Invariants:
 - Code calls `touch` before it changes a record. The state hash is then updated by rehashing only touched records, and
   a snapshot in progress can save the record's previous value.
@@ -192,7 +194,11 @@ class TaskTable(StateTable[TaskId, Task]):
         return change
 
     def _update_packing(self) -> bool:
-        """Return whether to pack tasks. If so, touch some of the tasks from before packing began, to pack them too."""
+        """Return whether the table is large enough to pack tasks. If so, queue some older tasks for packing.
+
+        `rehash` packs only the touched tasks, so a task that was hashed while the table was small would never be
+        packed. These tasks are listed once, and each call touches `PACK_STEP` of them, so that no call blocks for long.
+        """
         if len(self.records) <= PACK_ABOVE:
             self._left_to_pack = None
             return False

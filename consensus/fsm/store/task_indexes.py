@@ -106,9 +106,12 @@ class HeldTasks:
         """The tasks that have a parent or a schedule, by the ID of their root. These may keep other work waiting."""
 
     def adjust(self, task: Task, change: int) -> None:
-        """Add a task that enters a state in which it is held, or remove one that leaves its state."""
+        """Update both indexes for a task that enters (`change` is 1) or leaves (-1) its state, held or not.
+
+        A `reason` of None makes `set_in_group` remove the task, which does nothing if the task is not listed.
+        """
         reason = task.reason if change > 0 and is_held(task) else None
-        # A removal ignores the reason, and does nothing if the task is not listed.
+        # A task that leaves its state is removed from `parked` whatever its current reason is.
         if change < 0 or task.reason in PARKED_REASONS:
             set_in_group(self.parked, task.namespace, task.id, reason)
         if task.lineage is not None:

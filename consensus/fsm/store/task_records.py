@@ -85,7 +85,11 @@ class TaskRecords(MutableMapping[TaskId, Task]):
         return task
 
     def _unpack(self, key: TaskId, packed: bytes) -> Task:
-        """Decode a packed task. During `apply`, the object is always kept, because the caller may change it."""
+        """Decode a packed task, and keep the object in place of the packed form if there is room in the cache.
+
+        While an entry is applied, the object is kept regardless of the limit, because the caller may change it. The old
+        encoding stays in `packed_forms`, from which `TaskTable.rehash` computes the task's previous hash.
+        """
         task = unpack_task(packed)
         if self.is_applying or len(self.packed_forms) < MAX_CACHED:
             self.stored[key] = self.by_seq[task.seq] = task

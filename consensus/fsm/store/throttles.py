@@ -112,7 +112,11 @@ class ThrottleIndex:
         self._table.put(ThrottleState(*key, limits.running, starts, limits.per_ms, recent))
 
     def adjust_ready(self, task: Task, key: ThrottleKey, change: int) -> None:
-        """Add a ready task to the queue of its throttle, or remove it."""
+        """Add a ready task to the queue of its throttle, or remove it.
+
+        `key` is the task's `queue_key_of`. The task that is added may displace the last admitted one from the ready
+        queue, and one that is removed may make room for another. `_rebalance` moves those.
+        """
         queue = self._queues[key]
         sort_key = order_key(task)
         # The admitted tasks are the first of the queue, so a task among them is in the ready queue too.
@@ -154,16 +158,20 @@ class ThrottleIndex:
         state.recent.append(elapsed)
 
     def refund_start(self, task: Task) -> None:
-        """Give back the start of a withdrawn claim. Call this before the task leaves the running state.
+        """Remove one start from the rate limit's count, because a claim was withdrawn before its attempt began.
 
-        With one start per hour, the task would otherwise wait an hour, and find that its worker has stopped again.
-        A window below `REFUNDED_WINDOW_MS` gets no refund, because the start may already have left it.
+        Call this before the task leaves the running state. Without the refund, a task that is limited to one start per
+        hour would wait an hour although it has not run.
+
+        A window below `REFUNDED_WINDOW_MS` gets no refund. The claim's start may already have left such a window, and
+        removing another would let too many tasks start.
         """
         key = queue_key_of(task)
         state = self._table.records.get(key) if key is not None else None
         if key is not None and state is not None and state.recent and state.per_ms >= REFUNDED_WINDOW_MS:
             self._table.touch(key)
-            # The starts do not name their tasks. If the oldest is not this claim's, a later one stands in for it.
+            # The list has only times, so the claim's own start cannot be identified. Removing the oldest is safe: if
+            # that was another task's start, the claim's later time remains and counts for at least as long.
             del state.recent[0]
 
     def is_waiting(self, task: Task) -> bool:
@@ -270,9 +278,10 @@ def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
 
 
 def _find_next_check(state: ThrottleState, queue: ThrottleQueue, *, is_idle: bool) -> int | None:
-    """Return when a start leaves the window of the rate limit, if that can admit a task or help delete the throttle.
+    """Return the cluster monotonic time at which a throttle must be checked again, or None if no check is needed.
 
-    Otherwise, return None. `is_idle` says that the throttle has no unfinished tasks and no holders.
+    A check drops the starts that have left the window of the rate limit. That matters only if the throttle holds back a
+    task, or if it `is_idle`: it then has no unfinished tasks and no holders, and is deleted with its last start.
     """
     if not state.recent:
         return None

@@ -58,10 +58,12 @@ def has_version(store: Store, session: PeerSession, task: Task) -> bool:
 
 
 def allowed_versions(store: Store, task: Task, session: PeerSession) -> list[str]:
-    """Return the versions that a claim may name for a task, because the selected one rejects its arguments.
+    """Return the versions that a claim may name in place of the one that the rollout selects for a task.
 
-    These are the peer's versions that a rollout in progress gives to tasks of the same namespace.
-    The list is empty without such a rollout, and for a started workflow, which must keep its version.
+    A peer names another version if the selected one rejects the task's arguments. It may use the old version, and the
+    new one if the rollout gives that to any tasks of this namespace on this peer. It must also provide the version.
+
+    The list is empty if no rollout is in progress, and for a started workflow, which must keep its version.
     """
     rollout = handler_rollout(store, task.current_handler)
     if rollout is None or rollout.state != "in_progress" or pinned_version(store, task):
@@ -89,13 +91,18 @@ def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]
 
 
 def runnable_keys(store: Store, session: PeerSession, keys: SortedInts) -> Iterable[int]:
-    """Filter the sort keys of ready tasks, keeping the tasks whose required handler version the peer provides."""
+    """Filter the sort keys of ready tasks, keeping the tasks whose required handler version the peer provides.
+
+    `keys` are those of one scheduling class, so they have the same handler, and must not be empty. If the tasks have to
+    be examined one by one, only a sample is (see `sample_keys`), so the result can omit runnable tasks.
+    """
     by_seq = store.by_seq
     handler = by_seq[seq_in(keys.head[0])].current_handler
     rollout = handler_rollout(store, handler)
     available = versions_of(session.info, handler)
     if not store.is_workflow(handler) and (rollout is None or {rollout.old, rollout.new} <= set(available)):
-        # Without pinned versions or a missing variant, the peer can run every task, and none must be examined.
+        # Only workflows are pinned to a version, and the peer has both versions of any rollout, so it can run every
+        # task.
         return keys
     return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[seq_in(key)]))
 

@@ -26,7 +26,10 @@ TIMEOUT_PRECISION_MS = 500
 
 
 def append_records(store: Store, task: Task, command: AppendJournal) -> WorkflowRecord:
-    """Append the records of a validated command, store its status, and return the workflow's record."""
+    """Append the records of a validated command, store its status, and return the workflow's record.
+
+    This also marks the write's number as used, so that a retransmission is ignored, and restarts the attempt's timeout.
+    """
     record = runs.start(store, task)
     for event in command.records:
         if type(event) is Ended:  # A call that the workflow ends itself, such as a step, has run on its own peer.
@@ -41,8 +44,8 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
             runtime = runtime_of(task)
             runtime.summary = replace(runtime.summary, failed_calls=event.failed_calls)
     record.next_number = min(command.number + 1, MAX_APPEND_NUMBER)
-    # Progress lets a workflow survive its next timeout. Every replay can write a `Tick` or `Raised` again, so those do
-    # not count as progress.
+    # A workflow fails if it times out twice without advancing in between (see `runs.survive`). Every replay can write a
+    # `Tick` or `Raised` again, so those do not show that it has advanced.
     advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
     runs.record_status(store, task, record, command.status, advanced=advanced)
     _restart_timeout(store, task, command.step_timeout_ms)
@@ -50,7 +53,10 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
 
 
 def load_signals(store: Store, task: Task, command: AppendJournal) -> None:
-    """Move the next signals with the name that a workflow wants to read from its backlog to its journal."""
+    """Move the next signals with the name that a workflow wants to read from its backlog to its journal.
+
+    Like any other write, this uses up the command's number and restarts the attempt's timeout.
+    """
     record = runs.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)
     record.next_number = min(command.number + 1, MAX_APPEND_NUMBER)
@@ -60,7 +66,8 @@ def load_signals(store: Store, task: Task, command: AppendJournal) -> None:
 def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
     """Give the attempt its full time again, or the time of its current step if that is longer.
 
-    The timeout of a workflow's attempt only detects that it hangs.
+    The timeout of a workflow's attempt only detects that it hangs, so it counts from the latest write. A `timeout_ms`
+    of 0 means that the task has no timeout.
     """
     if not task.timeout_ms:
         return
@@ -73,10 +80,15 @@ def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
 
 
 def link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child: Task) -> None:
-    """Give a child the place of its workflow in the ready queue, whose priority may have changed during the attempt."""
+    """Give a new child its workflow's start rank and, if the child inherits it, the workflow's priority.
+
+    The start rank puts the children of older workflows first in the ready queue. The priority is taken from the
+    workflow now, because it may have changed since the attempt began. `calls` has the write's `Called` records by ID,
+    and `new` is the request from which `child` was created.
+    """
     call = calls.get(child.id)
     if call is None or call.kind != "task":
-        return  # The workflow has only submitted this task, and does not await it as a child.
+        return  # The task is not a child, but a detached task, for example.
     runtime = runtime_of(child)
     runtime.position = replace(runtime.position, start_rank=workflow.start_rank)
     runtime.inherits_priority = new.inherits_priority
@@ -99,7 +111,11 @@ def send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
 
 
 def _find_child(store: Store, ancestor: TaskId, task: Task) -> str:
-    """Return the child of `ancestor` that is `task` itself or one of its unfinished ancestors, or else ""."""
+    """Return the ID of the direct child of `ancestor` that is `task` or has `task` among its descendants.
+
+    If A has called B and B has called C, the result for the ancestor A and the task C is B. Return "" if `task` does
+    not descend from `ancestor`, or if a task between them has ended, so that the chain cannot be followed.
+    """
     for _ in range(MAX_DEPTH):
         if task.lineage is not None and task.lineage.parent == ancestor:
             return task.id
@@ -110,7 +126,11 @@ def _find_child(store: Store, ancestor: TaskId, task: Task) -> str:
 
 
 def check_children(store: Store, record: WorkflowRecord, children: list[NewTask]) -> None:
-    """Reject new children that exceed a workflow's limits, or that could be resolved to an existing task."""
+    """Reject new children that exceed a workflow's limits, or that have an idempotency key or a unique key.
+
+    A submission with a key can return an existing task instead of creating one, whereas a child must be a task with the
+    ID of its call.
+    """
     if len(record.all_children) + len(children) > MAX_UNFINISHED_CHILDREN:
         raise Rejection("delayed.children", limit=MAX_UNFINISHED_CHILDREN)
     if any(child.key or unique_key_of(child) for child in children):
@@ -120,7 +140,12 @@ def check_children(store: Store, record: WorkflowRecord, children: list[NewTask]
 
 
 def check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None:
-    """Delay a repeated call until its earlier task has stopped, also if the call is cancelled and submits nothing."""
+    """Reject a write for now if it repeats a call whose task from before the retry has not stopped yet.
+
+    A manual retry repeats a call with the same task ID. The earlier task may be unfinished, its handler may still be
+    stopping, or it may still be listed among the abandoned children. The check uses the write's `Called` records
+    (`calls`), so it also covers a call that the workflow has cancelled before submitting a task for it.
+    """
     abandoned = store.workflows.abandoned.records.get(task.id)
     stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
     for call, record in calls.items():
@@ -132,8 +157,9 @@ def check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None
 def check_forgotten(store: Store, record: WorkflowRecord, forgotten: list[NewTask]) -> None:
     """Reject the repetition of a child workflow that has left the history, which would run its steps again.
 
-    `forgotten` lists the repeated calls whose earlier tasks are no longer retained. An operator's explicit choice of
-    where to retry permits the repetition.
+    A repeated child workflow normally continues from its archived journal, which records the steps that have run.
+    `forgotten` lists the repeated calls whose earlier tasks, and therefore journals, are no longer retained. The
+    repetition is permitted if the operator has explicitly chosen where the retry continues (`has_choice`).
     """
     calls = [new.id for new in forgotten if store.is_workflow(new.handler)]
     if not calls or record.has_choice:

@@ -28,10 +28,14 @@ MAX_PAGE_BYTES = 256 * 1024
 
 
 def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> None:
-    """Add a signal to the end of the backlog, or return it to the place that it had there."""
+    """Put a signal into a workflow's backlog, which is ordered by backlog number.
+
+    A signal that has never been in a backlog gets a new number, which places it last. One that was loaded into the
+    journal but not read keeps its number, and so returns to its old place. The caller must have touched `record`.
+    """
     if not record.backlog:
         record.backlog = store.next_ticket()  # A new backlog gets a unique ID.
-    # A signal that has been in a backlog keeps its number, and so its place, unless this one already has that number.
+    # The number is part of the table's key, so one that is already in use is replaced too.
     number = signal.backlog_number
     while not number or (record.backlog, number) in store.workflows.backlog_signals.records:
         number = store.next_ticket()
@@ -74,12 +78,16 @@ def move_to_journal(store: Store, record: WorkflowRecord, number: int) -> None:
 
 
 def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> None:
-    """Move the oldest signals, or those of one name, to the journal. The pages of a run double in size."""
+    """Move one page of the oldest signals, or of the oldest with a name, from the backlog to the journal.
+
+    A page has as many signals as the journal already has, within `FIRST_PAGE_SIGNALS` and `MAX_PAGE_SIGNALS`. A run
+    that keeps reading thus loads 16, 16, 32, 64 and so on: it needs few writes, and loads few signals that it does not
+    read. A page ends early with the signal that takes it to `MAX_PAGE_BYTES`.
+    """
     by_name = store.workflows.backlog_index.by_name.get(record.backlog)
     if by_name is None:
         return  # The backlog is empty.
     numbers = list_numbers(store, record) if name is None else by_name.get(name, ())
-    # A page has as many signals as the journal already has, so a run loads at most twice as many as it reads.
     count = min(max(record.signals, FIRST_PAGE_SIGNALS), MAX_PAGE_SIGNALS)
     limit_bytes = record.size_bytes + MAX_PAGE_BYTES
     store.workflows.journals.touch(record.task)
@@ -90,7 +98,11 @@ def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> 
 
 
 def transfer(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> None:
-    """Give the whole backlog of a workflow to a run that has no journal entries yet."""
+    """Give the whole backlog of a workflow to a run that has no journal entries yet, and load its first page.
+
+    The signals are stored under the backlog's ID, so only that ID and the totals move. The caller must have touched
+    `record`.
+    """
     store.workflows.journals.touch(next_run.task)
     next_run.backlog = record.backlog
     record.backlog = 0

@@ -17,14 +17,20 @@ from quorate.scheduling.model.task import State, Task, TaskId
 
 
 def outcome_of(store: Store, task: Task) -> Ended:
-    """Describe an ended task for the journal of its workflow."""
+    """Describe an ended task for the journal of its workflow.
+
+    `has_completed_calls` tells the parent that a child workflow without a result may have had effects that it has not
+    undone. It is assumed for a child that has restarted, because the earlier calls are no longer known.
+    """
     is_foreign = task.lineage is not None and task.lineage.parent_namespace != task.namespace
     error = task.error if task.state is FAILED else None
     failed_calls = () if error is None else list_causes(task)
     if is_foreign:
-        failed_calls = failed_calls[-1:]  # The caller may have no access to the calls of a workflow there.
+        # Keep only the last item, which is the child itself. The others are calls that it has made in its own
+        # namespace, which the parent may have no right to see.
+        failed_calls = failed_calls[-1:]
     record = store.workflows.journals.records.get(task.id)
-    has_restarted = record is not None and record.restarts > 0  # Its journal no longer shows the earlier calls.
+    has_restarted = record is not None and record.restarts > 0
     return Ended(
         task.id,
         task.result,
@@ -74,10 +80,11 @@ def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[Tas
 
 
 def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> bool:
-    """Store an outcome with the stopping attempt or the abandoned children of a task, if it has either.
+    """Postpone the outcome of an ended task if its handler or its abandoned children are still running.
 
-    Return whether it has. The outcome is then delivered when those have stopped, so that no compensation overtakes
-    them.
+    `call` has the ID of the workflow that waits for the task, and the outcome. It is stored in the record of the
+    stopping attempt or of the abandoned children, and delivered when that record ends. The workflow could otherwise
+    start a compensation while the work that it undoes is still going on. Return whether the outcome was postponed.
     """
     for table in (store.stopping, store.workflows.abandoned):
         if task in table.records:
@@ -96,21 +103,32 @@ def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId)
 
 
 def note_caller(store: Store, task: Task, parent: TaskId) -> None:
-    """Record in an ending task whether a workflow waits for it, or has ended and will ask for it when it is retried."""
+    """Set the flags of an ending task that depend on what its parent workflow is doing.
+
+    - `failed_while_awaited` says that the failure is the workflow's to handle, so the task cannot be retried by itself.
+    - `is_needed_for_retry` keeps the task in the history for as long as a failure, because a retry of the workflow will
+      ask for its result.
+    """
     record = journals.find_open(store, parent)
     abandoned = store.workflows.abandoned.records.get(parent)
     is_awaited = record is not None and task.id in record.children
     is_abandoned = abandoned is not None and task.id in abandoned.children
     if task.state is FAILED and (is_awaited or is_abandoned):
-        # The failure is left to the workflow to handle, unless that has returned or restarted without reading it.
+        # A task is ignored if its workflow has returned or restarted without reading its outcome.
         runtime_of(task).failed_while_awaited = not runtime_of(task).is_ignored
     elif task.state is SUCCEEDED and is_abandoned:
-        # The workflow never received this result, so it is retained for as long as the workflow can be retried.
+        # The workflow has ended first, so its journal never received this result.
         runtime_of(task).is_needed_for_retry = True
 
 
 def leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succeeded: bool) -> None:
-    """Queue the children of a workflow that ends for cancellation, unless it has succeeded."""
+    """Decide which unfinished children of an ending workflow are cancelled, and queue them for housekeeping.
+
+    - A workflow that has succeeded leaves all its children running.
+    - A workflow that was cancelled, or was asked to cancel, cancels all of them.
+    - A workflow that has failed cancels those of its current journal, which a retry repeats. The children from before a
+      restart keep running, because no retry could repeat them.
+    """
     if has_succeeded:
         to_cancel = []
         spared = record.all_children
@@ -119,8 +137,9 @@ def leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succ
         spared = []
     else:
         to_cancel = record.children
-        spared = record.earlier_children  # They are from before a restart, so a retry could not repeat them.
-    # The workflow keeps its throttle until all cancelled children have stopped, also those that its code has cancelled.
+        spared = record.earlier_children
+    # A workflow holds its throttle until its cancelled children have stopped. That includes the spared children that
+    # are already stopping, for example because its own code has cancelled them.
     has_throttle = held_key_of(task) is not None
     stopping = [child for child in spared if has_throttle and _is_stopping(store.tasks.records.get(child))]
     if to_cancel or stopping:
@@ -133,7 +152,11 @@ def _is_stopping(child: Task | None) -> bool:
 
 
 def _abandon(store: Store, task: Task, children: list[TaskId], *, to_cancel: list[TaskId]) -> None:
-    """Record the children that an ended workflow waits for, together with any that remain from before a retry."""
+    """Record the children whose stop an ended workflow waits for, and which of them housekeeping must cancel.
+
+    `to_cancel` is a subset of `children`. A workflow that was retried and has ended again may still have a record from
+    its earlier end, whose children are kept.
+    """
     earlier = store.workflows.abandoned.records.get(task.id) or AbandonedChildren(task.id)
     abandoned = AbandonedChildren(
         parent=task.id,

@@ -12,7 +12,11 @@ from quorate.scheduling.model.task import Task
 
 
 def close_journal(store: Store, task: Task, *, has_succeeded: bool) -> None:
-    """Close a task's open journal, if any. Unless the workflow succeeded, cancel its children."""
+    """Close a task's open journal, if any. Unless the workflow succeeded, cancel its children.
+
+    The entries remain for the archive. This also discards the cached function, and stores in the task what a retry
+    would do. The caller must first pass on the unread signals with `signals.hand_over_unread`.
+    """
     record = journals.find_open(store, task.id)
     if record is None:
         return

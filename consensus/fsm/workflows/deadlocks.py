@@ -80,7 +80,11 @@ def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> 
 
 
 def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
-    """List what a node waits for. The list is empty if the node can make progress in any other way."""
+    """List what a node waits for. The list is empty if the node can make progress in any other way.
+
+    A node is a throttle, which is a tuple, or a task ID. An ended workflow is still a node while it has abandoned
+    children, because it holds its throttle until they have stopped.
+    """
     if isinstance(node, tuple):
         return store.throttle_index.list_blocking_holders(node)
     task = store.tasks.records.get(node)
@@ -91,7 +95,8 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
     cancelled = [] if abandoned is None else abandoned.children
     if task is None:
         return cancelled
-    # A task that can proceed by itself is not held up by the children that it cancelled before a retry.
+    # An unfinished task has abandoned children only if it was retried. They count as edges only if it also waits for
+    # something else, because it can otherwise proceed without them.
     awaited = _list_awaited_by_task(store, task)
     return [*awaited, *cancelled] if awaited else ()
 
@@ -130,12 +135,19 @@ def _is_child(store: Store, task: Task) -> bool:
 
 
 def _end_deadlock(store: Store, knot: Collection[WaitNode], fail_task: FailTask) -> None:
-    """Fail or admit the newest task that waits to start. Prefer a child, because its workflow can handle the error."""
+    """Break a deadlock by failing one task of the knot, or by letting one start beyond the limit of its throttle.
+
+    The victim is one of the tasks that wait for a throttle or for dependencies. A child is preferred, because its
+    workflow can handle the error, then a task that waits for a throttle, and then the newest.
+
+    If the victim's outermost workflow was submitted before a deploy changed one of the throttles, the deploy may have
+    caused the deadlock. A queued task, preferably the victim, is then admitted instead.
+    """
     queued = [task for task in _list_tasks(store, knot) if task.state is READY or task.pending_dependencies]
     victim = max(queued, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
-    # A task can hold only one throttle, which rules out the failure handler of a workflow that has another.
+    # Admission makes a task a holder, and a task can hold only one throttle. This excludes a failed workflow that still
+    # holds its own throttle while its failure handler waits for another.
     admissible = [task for task in queued if task.state is READY and held_key_of(task) is None]
-    # A workflow that began before a deploy changed the throttles is not at fault, so it must not fail.
     if admissible and journals.find_outermost_workflow(store, victim).seq <= _find_last_change(store, knot):
         _admit(store, max(admissible, key=lambda task: (task is victim, task.seq)))
     else:
@@ -181,4 +193,5 @@ def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:
         store.tasks.touch(victim.id)
         runtime_of(victim).failure_handler = FailureHandlerRun(is_active=True, error=error)
         error = victim.error or error
-    fail_task(store, victim, error, "")  # A failure handler would wait for the same throttle.
+    # The task ends without running its failure handler, which would wait for the same throttle.
+    fail_task(store, victim, error, "")

@@ -48,11 +48,16 @@ def find_caller(store: Store, task: Task) -> WorkflowRecord | None:
 
 
 def mark_workflow(store: Store, task: Task) -> None:
-    """Record in a task that it is a workflow, so that lists find it even after its journal and its code are gone."""
+    """Record in a task that it is a workflow, so that lists find it even after its journal and its code are gone.
+
+    The role is "child" if a workflow in the same namespace awaits the task, and otherwise "top_level". It is set only
+    once.
+    """
     runtime = runtime_of(task)
     if runtime.workflow_role:
         return
-    # A list covers one namespace, and must show a workflow whose parent it cannot show.
+    # A list of workflows covers one namespace. A child whose parent is in another must appear as a top-level workflow
+    # there, because the list does not contain the parent.
     is_local = task.lineage is not None and task.lineage.parent_namespace == task.namespace
     runtime.workflow_role = "child" if is_local and find_caller(store, task) is not None else "top_level"
 
@@ -120,9 +125,12 @@ def used_fraction(
 ) -> float:
     """Return the larger of the used fractions of a journal's limits on entries and bytes.
 
-    Signals count only against further signals (`with_signals`), so that a sender cannot take the room for calls and
-    compensations. Observations do not count, so that a deploy which adds a field to every result cannot fill a journal.
-    `added` has the sizes of entries that are not yet appended.
+    A result of 1 means that the journal is full. `added` has the sizes of entries that are not yet appended.
+
+    Pass `with_signals` to decide whether another signal fits. The signals in the journal and the backlog then count.
+    They do not count otherwise, so that a sender cannot use up the room that the workflow needs for calls and
+    compensations. Observations never count, because a deploy that adds a field to a result type adds one for every
+    result, which must not fill the journal.
     """
     entries = record.length - record.observations + len(added)
     size_bytes = record.size_bytes - record.observation_bytes + sum(added)
@@ -136,7 +144,11 @@ def used_fraction(
 
 
 def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
-    """Replace all entries of an open journal. The new ones keep their times."""
+    """Replace all entries of an open journal. The new ones keep their times.
+
+    The counts of signals and observations are computed again. `signals_passed_on` is reset to 0, so a caller that keeps
+    withdrawn signals must restore it.
+    """
     store.workflows.clear_journal(record)
     record.signals = 0
     record.signal_bytes = 0
@@ -153,7 +165,8 @@ def list_submitted_children(entries: Sequence[JournalEntry]) -> dict[TaskId, str
     handlers = {}
     for entry in entries:
         event = entry.event
-        # A call that was never submitted ends in the write that records it, so both entries have the same time.
+        # A call can end without a task, for example if it is cancelled before its submission. One write then has both
+        # its `Called` and its `Ended` entry, so the two have the same time.
         if isinstance(event, Called) and event.kind == "task" and (event.call, entry.at_ms) not in ends:
             handlers[event.call] = event.name
     return handlers

@@ -33,11 +33,14 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
 
 
 def _describe_failure(entries: Sequence[JournalEntry]) -> Raised:
-    """Return what the function has reported when it failed, or else what must be assumed about its calls."""
+    """Return what the function has reported when it failed, or else what must be assumed about its calls.
+
+    A function that raises an exception writes a `Raised` entry. One that is ended from outside, for example by a forced
+    cancellation, does not, so every call that can have an effect is assumed to have had it.
+    """
     failure = find_failure(entries)
     if failure is not None and isinstance(failure.event, Raised):
         return failure.event
-    # The function was ended from outside, so it has not reported which of its calls were undone.
     calls = [entry.event for entry in entries if isinstance(entry.event, Called)]
     completed = select_names([call.name for call in calls if call.can_take_effect])
     return Raised(point=RetryPoint(completed=completed))
@@ -52,7 +55,12 @@ def find_obstacle(store: Store, task: Task) -> Obstacle:
 
 
 def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
-    """Let a task that is being retried continue from its journal, if it has one, or give it a new journal."""
+    """Let a task that is being retried continue from its journal, if it has one, or give it a new journal.
+
+    The workflow starts again if the operator's `choice` is "start", or if an obstacle prevents a replay (see
+    `find_obstacle`). The caller must already have restored the task's archive. If another run has the workflow's unique
+    key, this also moves the dropped signals to that run.
+    """
     runtime = task.runtime
     if runtime is None:
         return
@@ -70,8 +78,6 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
         record.timed_out = False
         record.has_started = False
         record.has_choice = choice is not None
-        # The failed run has kept unread signals for its retry. If another run has its unique key now, that one gets
-        # them.
         if runtime.summary.dropped_signals:
             signals.deliver_handover(store, unread_signals.withdraw_dropped(store, task, record))
     if starts_again:
@@ -82,8 +88,8 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
 
 def _continue_from_failure(store: Store, record: WorkflowRecord) -> None:
     """Tell the runtime to rewind the journal, and forget the error or the cancellation that has ended the workflow."""
-    # A run that has not started (it has no `version`) needs the entry too if it has signals or a cancellation.
-    # Otherwise its code would see the old cancellation, or signals that have since gone to another run.
+    # The `Retried` entry makes a replay rewind, ignore the old cancellation and skip the withdrawn signals. It can be
+    # omitted only if the run has not started (it has no `version`) and has neither signals nor a cancellation.
     if record.version or record.signals or record.cancellation is not None:
         journals.append(store, record, Retried())
     record.raised_type = None
@@ -96,8 +102,8 @@ def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
     runtime = runtime_of(task)
     runtime.has_journal = False
     runtime.variants = runtime.variants.with_version("")
-    # The flag changes the seed, and with it the IDs of the calls. It is set here too, because a child workflow starts
-    # again when only its parent is retried by hand.
+    # The flag changes the seed, so that the new calls get other IDs than the old ones. It must be set here, because a
+    # child workflow can start again through the retry of its parent, without being retried by hand itself.
     runtime.was_retried = True
     record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
     if runtime.published:

@@ -54,7 +54,12 @@ MAX_DIVERGENCE_DELAY_MS = 30_000
 
 
 def start(store: Store, task: Task) -> WorkflowRecord:
-    """Return the record of a running workflow for changing it, and set up whatever its first attempt still lacks."""
+    """Mark a running workflow as started, and return its record, which the caller may change.
+
+    Every attempt and every write calls this, and each part takes effect only if it is still missing. The workflow takes
+    its throttle, receives its start rank, and gets a journal with a `Started` entry. A restart or a retry clears some
+    of these, so that the next call sets them again.
+    """
     record = journals.open_journal(store, task)
     record.has_started = True
     hold_throttle(store, task)
@@ -69,7 +74,12 @@ def start(store: Store, task: Task) -> WorkflowRecord:
 
 
 def _begin_journal(store: Store, task: Task, record: WorkflowRecord) -> None:
-    """Fix what every replay must see unchanged: the handler's version, the dependencies' results and the seed."""
+    """Append the `Started` entry, and pin the handler's version, the seed and which dependencies have a result.
+
+    Every replay must see these unchanged. The version is the one that a rollout has selected, or else the oldest that
+    the attempt's peer provides. A dependency without a result is recorded because it could be retried and succeed
+    later, and a replay must not see that result.
+    """
     store.tasks.touch(task.id)
     runtime = runtime_of(task)
     versions = versions_of(store.sessions.records[task.peer].info, task.handler)
@@ -114,16 +124,18 @@ def begin_attempt(store: Store, task: Task) -> None:
 
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
-    """Store what an attempt reports. A workflow that has `advanced` is no longer blamed for earlier interruptions.
+    """Store the status that an attempt reports: its position, read and awaited signals, and published values.
 
-    `status.seen` is the number of journal entries that the attempt has processed.
+    `status.seen` is the number of journal entries that the attempt has processed. `advanced` says that the workflow has
+    made progress. Its earlier timeout, stall and crashes are then forgotten, so that only interruptions without
+    progress in between make it fail or be held.
     """
     if status.seen >= record.seen:  # An attempt that is still replaying knows less than an earlier one has reported.
         record.seen = min(status.seen, record.length)
         record.progress = status.progress or record.progress
-        # The counts never fall. After a retry, the workflow may fail before it has read an answered update again, and
-        # that update must not be withdrawn as unread.
         if record.signals_read or status.signals_read:
+            # `|` keeps the higher count of each name, so that the counts never fall. After a retry, the workflow may
+            # fail before it has read an answered update again, and that update must not be withdrawn as unread.
             highest = Counter(record.signals_read) | Counter(status.signals_read)
             max_names = record.signals  # Only a faulty worker reports more names than there are signals.
             record.signals_read = dict(sorted(highest.items())[:max_names])
@@ -135,7 +147,8 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         record.timed_out = False
         record.hold = ""
         end_stall(store, task)
-        # The blame for crashes stays while a step that may have caused them is still running.
+        # `is_suspect` says that one of the attempt's first steps is still running. That step may have crashed the
+        # earlier attempts and may do so again, so those crashes still count.
         if task.peer_failures and not status.is_suspect:
             store.tasks.touch(task.id)
             task.peer_failures = 0
@@ -164,7 +177,11 @@ def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict
 
 
 def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) -> tuple[str, ...]:
-    """Return the awaited signals of a report, without those that have arrived while it was on its way."""
+    """Return the names of the signals that a status reports as awaited, except for those that have since arrived.
+
+    A signal can be appended between the attempt's last look at the journal (`status.seen`) and the commit of its
+    status.
+    """
     if not status.awaited or not record.unread_signals:
         return status.awaited
     unseen = journals.read(store, record, status.seen, record.size_bytes)
@@ -182,7 +199,11 @@ def append_record(store: Store, record: WorkflowRecord, event: Record) -> None:
 
 
 def _settle_reply(store: Store, record: WorkflowRecord, reply: Replied) -> Replied:
-    """Archive the reply to an update, and return its journal entry, which names the update instead of the result."""
+    """Settle the update that a reply answers, and return the form of the reply that the journal stores.
+
+    No replay needs the result, so it is archived with the update. The journal entry has the update's key instead, with
+    which the result can be looked up.
+    """
     update = updates.find_at(store, record, reply.position)
     if update is None:
         # The update is no longer pending, for example because it was answered before a retry.
@@ -215,8 +236,10 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     record_status(store, task, record, outcome.status, advanced=True)
     transitions.stop(store, task)
     runtime_of(task).group_size = 0  # The attempt has ended normally, so it is no longer suspected of blocking workers.
+    # A workflow takes its time from its journal entries. If the clocks were set back, it needs an entry with the new
+    # time to move its timers back too. That entry is unseen, so it also makes the workflow ready.
     if outcome.wake_at_ms and _is_ahead_of_clock(store, record):
-        journals.append(store, record, Tick())  # The workflow must learn of the setback to correct its timers.
+        journals.append(store, record, Tick())
     _set_waiting_state(store, task, record, outcome)
     record.waiting_for = outcome.reason
     if outcome.is_cached and task.state is not State.HELD:
@@ -235,11 +258,17 @@ def _is_ahead_of_clock(store: Store, record: WorkflowRecord) -> bool:
 
 
 def _set_waiting_state(store: Store, task: Task, record: WorkflowRecord, outcome: Suspend) -> None:
-    """Choose the state of a workflow that suspends."""
+    """Set the state of a workflow that suspends.
+
+    It is held if it needs an operator, ready if it can already continue, scheduled if it waits for a timer, and blocked
+    if only an event can wake it.
+    """
     is_due = outcome.wake_at_ms is not None and outcome.wake_at_ms <= store.scheduling_ms
     has_unseen_entries = record.length > outcome.status.seen
     if outcome.hold and record.is_cancellation_new:
-        task.state = State.READY  # The cancellation would have ended the hold if it had arrived a moment later.
+        # A cancellation makes a held workflow ready for its cleanup. This one arrived during the attempt, just before
+        # the hold, and must have the same effect.
+        task.state = State.READY
     elif outcome.hold:
         _hold(task, record, outcome.hold)
     elif is_due or has_unseen_entries:
@@ -291,7 +320,11 @@ def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
 
 
 def _wake_parent(store: Store, child: Task) -> None:
-    """Replay the workflow that waits for a stalled child. The same deploy has probably made it diverge too."""
+    """Make the suspended workflow that waits for a stalled child ready, and force it to replay its journal.
+
+    The deploy that has stalled the child has probably changed the parent's code too. A suspended parent would not
+    reveal that until it next runs.
+    """
     record = journals.find_caller(store, child)
     if record is None or record.hold or record.waiting_for is None:
         return  # There is no caller, or it is already stalled, held or running.
@@ -316,11 +349,15 @@ def end_stall(store: Store, task: Task) -> None:
 
 
 def restart(store: Store, task: Task, outcome: Restart) -> None:
-    """Give a workflow new arguments and a new journal, and make it ready. Its unread signals and children stay."""
+    """Give a workflow new arguments and a new journal, and make it ready. Its unread signals and children stay.
+
+    This ends the current attempt. The unfinished children become `earlier_children`, whose outcomes the new journal
+    does not receive.
+    """
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
-    # The record has the highest counts of any attempt. A signal that was read only before a retry must stay unread for
-    # the new journal, so this attempt's own counts decide which signals are carried over.
+    # `record_status` keeps the highest read counts of any attempt. If a failed attempt has read three signals and its
+    # retry restarts after one, the other two must reach the new journal, so this attempt's own counts are used.
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
     record.restarts += 1
@@ -346,7 +383,12 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
 def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) -> bool:
     """Continue a workflow whose attempt has failed with an error that its function did not raise.
 
-    Return False if the workflow cannot continue, so that the caller must treat the error as a failure.
+    - After a timeout, the workflow is requeued, unless it has not advanced since its previous timeout.
+    - After the death of its worker, it is requeued, or quarantined once that has happened `poison_limit` times.
+    - If a deploy has removed its handler, it stalls.
+
+    Return True in these cases, in which the attempt has been ended. Otherwise, return False, and the caller must treat
+    the error as a failure.
     """
     store.workflows.journals.touch(task.id)
     store.tasks.touch(task.id)
@@ -368,9 +410,11 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
 
 
 def request_cancellation(store: Store, task: Task, reason: str, error: TaskError | None = None) -> bool:
-    """Ask a started workflow to clean up and end, with `error` if that is given. Return False for any other task.
+    """Ask a started workflow to clean up and end, and wake it if it is suspended or held.
 
-    On False, the caller must end the task itself.
+    With `error`, which a total timeout passes, the workflow fails with that error after its cleanup instead of ending
+    as cancelled. Return False if the task has nothing to clean up, because it is not a workflow, has not started, or is
+    a retry that has not run yet. The caller must then end the task itself.
     """
     record = journals.find_open(store, task.id)
     # A restart clears the version, although the workflow has started.

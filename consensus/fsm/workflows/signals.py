@@ -37,13 +37,15 @@ def deliver_handover(store: Store, handover: unread_signals.Handover | None) -> 
 def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
     """Deliver a signal or an update to an unfinished workflow.
 
-    If a descendant of the workflow has sent it, `child` is the workflow's call that leads to the sender.
+    If a descendant of the workflow has sent it, `child` is the ID of the workflow's own child from which the sender
+    descends, or of the sender if that is a child. A retry that discards that child discards the signal too.
     """
     key = command.update_key
     if key:  # This is an update, which its caller may repeat until it has the reply.
         if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
             return
-        # An older outcome is only in the history, so the proposer's search of it must be recent.
+        # The update may also repeat an older one, whose outcome is only in the history. The peer that proposed the
+        # command has searched for it there, and the command is rejected if that search is out of date.
         store.check_lookup(command.lookup_index)
     task = transitions.live_task(store, command.task)
     record = journals.find_open(store, task.id)
@@ -61,7 +63,10 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
 
 
 def check_start_signals(store: Store, signals: list[tuple[NewTask, TaskId]]) -> int:
-    """Check the requests of a batch that signal the given workflows, and return the bytes that they need."""
+    """Check the signals with start of one batch of submissions, and return the `live_bytes` that they need.
+
+    Each pair has a submission and the ID of the workflow that will receive its signal.
+    """
     batches: dict[TaskId, list[NewTask]] = {}
     for request, receiver in signals:
         batches.setdefault(receiver, []).append(request)
@@ -105,7 +110,12 @@ def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int
 
 
 def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
-    """Deliver the signal of a submission to `task`, together with the request with which it can start a next run."""
+    """Deliver the signal or update of a submission to `task`, the workflow that has the submission's unique key.
+
+    The journal entry includes a copy of the submission, from which a next run is created if `task` ends without reading
+    the signal. The copy omits the signal itself and what belongs only to the original request, such as its idempotency
+    key.
+    """
     signal = request.signal
     update = 0
     assert signal is not None
@@ -118,7 +128,9 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
     options = replace(request.options, expires_at_ms=0)
     start = replace(request, key="", digest=b"", signal=None, waited_ms=0, deadline_ms=0, options=options)
     declared = store.declaration_of(request.handler)
-    types_digest = b"" if declared is None else declared.types_digest  # A deploy may precede the next run.
+    # The digest identifies the parameter types for which the arguments were written, in case a deploy changes them
+    # before the next run is created.
+    types_digest = b"" if declared is None else declared.types_digest
     _deliver_signal(store, task, Signalled(signal.name, signal.value, update, encode((start, types_digest))))
 
 
@@ -131,6 +143,7 @@ def _deliver_signal(store: Store, task: Task, signal: Signalled) -> None:
 
 def is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
     """Return whether a journal rejects a signal. `is_awaited` says whether the workflow waits for that signal."""
-    # Unread signals with other names must not lock out the one that is awaited, so that one gets twice the room.
+    # If unread signals with other names have filled the journal, rejecting the awaited one would block the workflow
+    # forever. That signal is therefore accepted up to twice the limit.
     max_fraction = 2 if is_awaited and record.unread_signals else 1
     return journals.used_fraction(store, record, with_signals=True) >= max_fraction

@@ -4,6 +4,11 @@ A *signal with start* has a submission with it, so it can start a *next run* if 
 The next run *inherits* those signals. If it passed them on again without reading any, a faulty workflow would start new
 runs forever. It therefore *drops* them: they go no further, and wait in a failed run for a manual retry.
 
+A signal is identified by its *position*, the index of its entry in the journal. Two further terms apply to unread ones:
+- A signal is *noticed* if the workflow's code has seen that it is there. For example, `as_completed` has yielded it,
+  but the code has not called `get`. The code may have chosen a branch because of it, so a replay needs the signal.
+- A signal is *withdrawn* if a `SignalsWithdrawn` entry lists it. Its own entry stays, but a manual retry skips it.
+
 Invariants:
 - The unread signals with start go to the next run, in order and in the log entry that ends the workflow.
 - A run that has read no signal with start causes no further run for those that it has inherited. Each further run thus
@@ -49,7 +54,10 @@ class JournalSignals(NamedTuple):
 
 
 class Handover(NamedTuple):
-    """The signals that the caller must deliver to a run that already has a journal."""
+    """The signals that the caller must deliver to a run that already has a journal.
+
+    This is unrelated to the handover of an attempt. `signals.deliver_handover` performs the delivery.
+    """
 
     receiver: WorkflowRecord
     signals: list[Signalled]
@@ -73,7 +81,10 @@ def _by_arrival(item: tuple[int, Signalled]) -> tuple[float, int]:
 
 
 def read_signals(store: Store, record: WorkflowRecord) -> JournalSignals:
-    """Decode a journal, and divide its signals into those that the workflow has read and the others."""
+    """Decode a journal, and divide its signals into those that the workflow has read and the others.
+
+    The result omits the withdrawn signals, and those that are still in the backlog.
+    """
     entries = journals.read_all(store, record) if record.signals else []
     withdrawals = [entry.event for entry in entries if isinstance(entry.event, SignalsWithdrawn)]
     withdrawn = {position for withdrawal in withdrawals for position in withdrawal.positions}
@@ -93,25 +104,35 @@ def read_signals(store: Store, record: WorkflowRecord) -> JournalSignals:
 
 
 def begin_again(store: Store, record: WorkflowRecord) -> WorkflowRecord:
-    """Replace the journal of a workflow that is retried from the start with one that has only its signals."""
+    """Replace the journal of a workflow that is retried from the start with one that has only its signals.
+
+    The new journal has the read signals as well as the unread ones, because the function runs from its first line and
+    needs them all again. Return the new record, which replaces `record` in the table.
+    """
     found = read_signals(store, record)
     calls = {entry.event.call for entry in found.entries if isinstance(entry.event, Called)}
     store.workflows.drop_journal(record.task)
     fresh = WorkflowRecord(record.task, record.depth, restarts=record.restarts)
     store.workflows.journals.put(fresh)
     for position, signal in sorted((found.read | found.unread).items(), key=_by_arrival):
+        # `signal.child` is set if a child of this workflow has sent the signal. The retry makes all calls again, and
+        # the new child sends its own signal, so keeping this one would duplicate it.
         if signal.child in calls:
-            continue  # The call that replaces this child sends the signal again.
+            continue
         journals.append(store, fresh, replace(signal, backlog_number=0))
         if position in found.read:
-            # The signal still counts as read, so that it does not go to a next run if the retry fails before reading
-            # it.
+            # The retry receives the signal again, but the cluster still counts it as read. Otherwise, a retry that
+            # fails before it reaches the signal would pass it to a next run, which would process it twice.
             fresh.signals_read[signal.name] = fresh.signals_read.get(signal.name, 0) + 1
     return fresh
 
 
 def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId | None:
-    """Return the oldest workflow other than `ending` that has the unique key of `task` and can still read a signal."""
+    """Return the oldest workflow other than `ending` that has the unique key of `task` and can still read a signal.
+
+    A task that holds the key comes before those that wait for it. A task that runs its failure handler has closed its
+    journal, so it is skipped. Return None if there is no such workflow, or if `task` has no unique key.
+    """
     key = unique_key_of(task)
     if key is None:
         return None
@@ -123,14 +144,17 @@ def find_receiver(store: Store, task: Task | NewTask, ending: TaskId) -> TaskId 
 
 
 def decide_inherited(store: Store, task: Task, fate: InheritedFate) -> None:
-    """Decide what becomes of the inherited signals that a run leaves unread."""
+    """Set what becomes of the inherited signals if a run ends without reading them. See `InheritedFate`."""
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.journals.touch(task.id)
         record.inherited_fate = fate
 
 
 def _note_progress(record: WorkflowRecord, found: JournalSignals) -> None:
-    """Let a run that has read a signal with start pass on the rest, because the chain of runs is advancing."""
+    """Allow a run to pass on its inherited signals if it has read at least one signal with start.
+
+    Such a run leaves fewer signals than it has received, so it cannot cause an endless chain of next runs.
+    """
     if record.inherited_fate == "drop" and any(signal.start for signal in found.read.values()):
         record.inherited_fate = "pass_on"
 
@@ -138,8 +162,11 @@ def _note_progress(record: WorkflowRecord, found: JournalSignals) -> None:
 def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
     """Empty the journal of a workflow that restarts, and move its unread signals to the backlog.
 
-    A pending cancellation stays in the journal. So do the signals that have arrived after it, because the function can
-    read the backlog without waiting, and would then get them before the cancellation.
+    The new journal receives the first page of the backlog. Updates that were read but not answered are settled.
+
+    A pending cancellation is copied to the new journal, and the unread signals that arrived after it are copied behind
+    it. They cannot go to the backlog: the function can read the backlog from its first line, so it would receive them
+    before the cancellation, which is not the order in which they arrived.
     """
     found = read_signals(store, record)
     _note_progress(record, found)
@@ -158,7 +185,11 @@ def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
 
 
 def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list[JournalEntry]]:
-    """Return the position of a pending cancellation and its entry for the next journal, or else the journal's end."""
+    """Return the position of the pending cancellation, and a list with its entry for the next journal.
+
+    The new entry counts one more restart, which `MAX_CANCELLED_RESTARTS` limits. If no cancellation is pending, return
+    the length of the journal and an empty list, so that every signal counts as older than the cancellation.
+    """
     if record.cancellation is not None:
         for position, entry in reversed(list(enumerate(journals.read_all(store, record)))):
             if isinstance(entry.event, CancelRequested):
@@ -170,13 +201,19 @@ def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list
 def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
     """Settle the updates of a workflow that ends in `state`, and pass its unread signals with start to the next run.
 
-    Return the signals that the caller must still deliver if the next run already has a journal, and otherwise None.
+    The next run is an existing workflow with the same unique key, or else a new one, whose task is queued in
+    `store.next_runs`. The signals that leave are withdrawn from this journal, and the task's summary records the next
+    run and the number of dropped signals.
+
+    Return the signals that the caller must still deliver if the next run already has journal entries, and otherwise
+    None.
     """
     store.workflows.journals.touch(task.id)
     runtime = runtime_of(task)
     has_updates = task.id in store.workflows.update_index.pending
     if state is not State.FAILED and not record.unread_signals and not has_updates:
-        # This is the usual end, whose caller should not wait until a long journal has been decoded.
+        # This is the usual end. There is nothing to pass on or settle, so the journal, which can be long, is not
+        # decoded.
         record.inherited_fate = "pass_on"
         runtime.summary = replace(runtime.summary, dropped_signals=0)
         return None
@@ -185,8 +222,10 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     _note_progress(record, found)
     receiver = find_receiver(store, task, task.id)
     is_discarding = record.inherited_fate == "discard"
-    # A receiver that already exists may have the inherited signals, because that starts no further run.
+    # Inherited signals are dropped to prevent an endless chain of new runs. Giving them to a workflow that already
+    # exists starts no run, so "drop" applies only if there is no receiver.
     drops_inherited = is_discarding or (record.inherited_fate == "drop" and receiver is None)
+    # The inherited signals are those with a backlog number up to `inherited_until`. A limit of 0 drops none.
     dropped_until = record.inherited_until if drops_inherited else 0
     record.inherited_fate = "pass_on"  # After a manual retry, the dropped signals get another chance.
     if record.backlog_signals:
@@ -201,11 +240,13 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     else:
         runtime.summary = replace(runtime.summary, dropped_signals=len(dropped))
     if _has_noticed_any(found, [*passed, *refused]):
-        runtime.note_obstacle("signal_withdrawn")  # A retry's replay could take another path without them.
+        # A replay without a noticed signal could take another branch, so a retry can only start again.
+        runtime.note_obstacle("signal_withdrawn")
     for signal in found.read.values():
         updates.settle(store, signal.update, "unanswered", str(state))
     for signal in refused.values():
         updates.settle(store, signal.update, "unread", str(state))
+    # The backlog now collects everything that the next run receives, in the order of arrival.
     for position, signal in passed.items():
         backlogs.add(store, record, found.entries[position].at_ms, signal)
 
@@ -223,7 +264,11 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
 
 
 def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:
-    """Decide what becomes of each unread signal. Those up to the backlog number `dropped_until` go no further."""
+    """Divide the unread signals into those that are passed on, refused and dropped. This changes nothing.
+
+    The signals with a backlog number from 1 to `dropped_until` are inherited ones that must not be passed on. An update
+    among them is refused instead of dropped, because its caller is waiting for an answer.
+    """
     groups = SortedSignals(passed={}, refused={}, dropped={})
     for position, signal in found.unread.items():
         is_dropped = 0 < signal.backlog_number <= dropped_until
@@ -237,7 +282,11 @@ def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:
 
 
 def _keep_in_journal(store: Store, record: WorkflowRecord, dropped_until: int) -> None:
-    """Move the signals that will not be passed on from the backlog to the journal, where a retry finds them."""
+    """Move the signals that will not be passed on from the backlog to the journal, where a retry finds them.
+
+    These are the signals without start, and the inherited ones up to the backlog number `dropped_until`. The archive of
+    an ended workflow contains its journal but no backlog, so they would otherwise be lost.
+    """
     dropped = takewhile(lambda number: number <= dropped_until, backlogs.list_numbers(store, record))
     without_start = store.workflows.backlog_index.without_start.get(record.backlog, ())
     for number in sorted({*dropped, *without_start}):
@@ -247,13 +296,18 @@ def _keep_in_journal(store: Store, record: WorkflowRecord, dropped_until: int) -
 def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_until: int | None) -> WorkflowRecord:
     """Open the journal of a new run, and queue its task, which uses the submission of the oldest unread signal.
 
-    With `dropped_until`, the run fails at once, and keeps the signals up to that backlog number for a retry.
+    The task is created from `store.next_runs` before the next command. The caller must move the signals to the record
+    that this returns.
+
+    `dropped_until` is None for an ordinary next run, which inherits the whole backlog. Otherwise, the run exists only
+    to hold the dropped signals of a workflow that has not failed and therefore cannot be retried. It inherits the
+    signals up to that backlog number and fails at once, so that an operator can retry it.
     """
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
     run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
     dropped_by = "" if dropped_until is None else task.id
     store.next_runs.append(NextRun(replace(request, id=run), types_digest, dropped_by))
-    # Backlog numbers come from the counter of tickets, so its current value covers the whole backlog.
+    # `next_ticket` issues the backlog numbers, so no signal in the backlog has a number above `now.tickets`.
     next_run = WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets)
     store.workflows.journals.put(next_run)
     return next_run
@@ -262,8 +316,9 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
 def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> Handover | None:
     """Give the backlog and the pending updates of a workflow to the next run.
 
-    A run with an empty journal takes over the backlog as a whole. Any other has received signals of its own, so these
-    are returned for the caller to append after them.
+    If the next run's journal is empty, it takes over the backlog as a whole, and the result is None. Otherwise, the
+    signals must follow the entries that it already has, so they are returned for the caller to append. They lose their
+    backlog numbers, which would place them before those entries.
     """
     for update in list(store.workflows.update_index.pending.get(record.task, ())):
         updates.move(store, update, next_run.task)
@@ -277,8 +332,11 @@ def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord
 def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handover | None:
     """Take the dropped signals from a run that is being retried, if it must wait for another run with its unique key.
 
-    That run may wait for these very signals, or may never end. Return the signals for the caller to deliver to it, or
-    None if they stay.
+    A retry cannot start until the other run has ended. That run may be waiting for these very signals, or may never
+    end, so it receives them instead.
+
+    Return the signals for the caller to deliver. Return None, and leave them for the retry, if there is no other run or
+    if the retried workflow has noticed one of them.
     """
     receiver = find_receiver(store, task, task.id)
     if receiver is None:
@@ -293,22 +351,37 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handov
 
 
 def _list_noticed(found: JournalSignals) -> set[str]:
-    """List the positions, as text, of the signals that the code has seen, if only in a race. A replay needs them."""
+    """Return the positions of the signals that the workflow's code has seen, whether or not it has read them.
+
+    The runtime writes an `Observed` entry when it first converts the value of a signal, which it also does to decide a
+    race such as `as_completed`. The entry's name is the signal's position as text, and so are the results.
+    """
     observations = [entry.event for entry in found.entries if isinstance(entry.event, Observed)]
     return {observed.name for observed in observations if observed.kind == "signal"}
 
 
 def _has_noticed_any(found: JournalSignals, positions: Iterable[int]) -> bool:
-    """Return whether the code has seen one of some signals, so that a replay without them could take another path."""
+    """Return whether the code has seen the signal at any of the positions, so that a replay depends on it."""
     return not _list_noticed(found).isdisjoint(map(str, positions))
 
 
 def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withdrawal: SignalsWithdrawn) -> None:
-    """Record in a journal that a retry must not read some of its signals."""
+    """Append `withdrawal` to a journal, so that a manual retry skips the unread signals that it lists.
+
+    With a `next_run`, that run receives copies of the signals. They then no longer count as unread here, and most of
+    their values are erased from this journal. The erasure saves space: if 1,000 signals pass through a chain of runs
+    that each read one, every run would otherwise archive all the remaining values. A withdrawal without a `next_run`
+    lists refused updates, which keep their values.
+
+    No retry needs an erased value. A retry from the failure skips the withdrawn positions, and a retry from the start
+    copies only the other signals to its new journal (see `begin_again`).
+    """
     if not withdrawal.positions:
         return
     if withdrawal.next_run:
-        # Keep only the first values, or each run of a long chain would store a copy of all that it has passed on.
+        # Two groups keep their values. The first few are for people who inspect the journal of the ended run (see
+        # docs/reference/limits.md). The noticed ones are for a replay of the run as it happened, for example by
+        # `quorate task replay`, which converts them again.
         noticed = _list_noticed(found)
         surplus = withdrawal.positions[backlogs.FIRST_PAGE_SIGNALS :]
         _erase_values(store, record, {position for position in surplus if str(position) not in noticed})
@@ -317,7 +390,10 @@ def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withd
 
 
 def _erase_values(store: Store, record: WorkflowRecord, positions: Collection[int]) -> None:
-    """Shrink the entries of signals that another run has now. They cannot be removed, because positions must last."""
+    """Rewrite a journal so that the signals at `positions` have a null value and no submission.
+
+    The entries cannot be deleted, because other entries refer to signals by their positions, which would then shift.
+    """
     if not positions:
         return
     entries = journals.read_all(store, record)

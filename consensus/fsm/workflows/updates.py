@@ -73,7 +73,11 @@ def move(store: Store, number: int, run: TaskId) -> None:
 
 
 def settle(store: Store, number: int, state: UpdateState, detail: str = "", result: bytes = b"") -> None:
-    """Archive the outcome of an update, unless it already has one."""
+    """Archive the outcome of an update, unless it already has one.
+
+    The update leaves the table of pending updates, and the callers that wait for it are woken. `number` may be 0, as it
+    is for a plain signal, in which case nothing happens. See `UpdateRecord` for `detail`.
+    """
     if number not in store.workflows.updates.records:
         return
     update = replace(store.workflows.updates.drop(number), state=state, detail=detail, result=result)
@@ -88,7 +92,11 @@ def settle(store: Store, number: int, state: UpdateState, detail: str = "", resu
 
 
 def _renew_submission_key(store: Store, update: UpdateRecord, digest: bytes) -> None:
-    """Let the key of an update with start last as long as the outcome, however long the update was pending."""
+    """Archive the idempotency key of an update with start again, so that it lasts as long as the update's outcome.
+
+    The key's first record may expire while the update is pending. A caller that repeats the request would then send a
+    second update instead of receiving the outcome of the first.
+    """
     name = name_submission(update.namespace, update.key)
     # A recent record of the key lasts about as long as a new one would.
     if archive.find_recent(store, name) is None:
