@@ -56,6 +56,7 @@ from quorate.conversion.plain import has_marker
 
 def set_limits(store: Store, command: SetLimits) -> None:
     """Replace the cluster-wide limits, and expire the rows of the history that no longer fit."""
+    # Rows that have expired under the old limits must not reappear if the new limits are higher.
     retention.record_floor(store)
     store.limits.put(command.limits)
     store.bounds = command.limits
@@ -77,9 +78,10 @@ def apply_op(store: Store, op: Op, command: Command) -> Applied:
 
 
 def _apply_with_blobs(store: Store, command: Command) -> Done:
-    """Apply a command that may refer to blobs, unless one of them is not registered.
+    """Apply a command that may refer to blobs, or reject it if one of them is not registered.
 
-    On success, their uploads end, so that only references keep the blobs from then on.
+    An upload keeps its blob from being deleted while the command that uses it is on its way. Once the command has
+    succeeded, that protection ends, and the blob is kept only for as long as a record refers to it.
     """
     used = blobs.blobs_in(command)
     blobs.check_registered(store, used)

@@ -59,10 +59,14 @@ class Housekeeper:
         self._untracked = [queue for job, queue in self._jobs if not job.is_tracked]
 
     def run(self, spent: int) -> None:
-        """Run the housekeeping jobs that are due. `spent` is the number of steps that expiring sessions has used."""
+        """Run the housekeeping jobs that are due, in the order of `JOBS`, until the budget of this log entry is used.
+
+        `spent` is the part of the budget that the entry has already used to expire sessions.
+        """
         store = self._store
-        # No timer of a tracked job is due before `quiet_until`. The other jobs have work only if their queues have
-        # items.
+        # Most entries have no housekeeping, so this is a fast path. The queues of the tracked jobs often hold timers
+        # for later, and `quiet_until` says that none of those is due yet. Any other job can have work only if its queue
+        # has items.
         is_quiet = store.now.elapsed < store.timers.quiet_until
         if is_quiet and not any(self._untracked):
             return
@@ -131,12 +135,21 @@ def _drop_from(table: str) -> Step:
 
 
 def _remove_recent(queue: str, due: Due, step: Step) -> Job:
-    """Return a job that removes something from the replicated state once the history has it."""
+    """Return a job that removes something from the replicated state once the history has it.
+
+    The removal is not urgent. It happens with the first log entry after `due`, but an idle leader waits longer before
+    it appends an entry only for that.
+    """
     return Job(queue, due, step, is_cleanup=True, is_tracked=True, idle_due=partial(tombstones.when_idle, due))
 
 
 def _expire_history(pool: str, *, is_failure: bool) -> tuple[Job, Job]:
-    """Return the jobs that release the blobs and the capacity of the expired rows in a pool of the history."""
+    """Return the jobs that release the blobs and the capacity of the expired rows in a pool of the history.
+
+    `pool` is the attribute name of the pool in the indexes, and must agree with `is_failure`. The first job drops the
+    references of expired rows to blobs. The second removes those rows from the counts that the limits of the history
+    apply to.
+    """
     blobs_due = partial(blobs.next_release, is_failure)
     blobs_step = partial(blobs.release, is_failure)
     rows_due = partial(retention.next_expiry, is_failure)

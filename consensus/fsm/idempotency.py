@@ -44,7 +44,12 @@ from quorate.scheduling.model.task import NewTask, TaskId
 
 
 def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable[[Store, Command], Done]) -> Done:
-    """Apply a command, or return the recorded result if its idempotency key was already used."""
+    """Apply a command, or return the recorded result if its idempotency key was already used.
+
+    `wrapper` has the key and the encoded command. Only recent keys are in the replicated state. The proposer has
+    searched the history for older ones, so the command is rejected if that search is outdated. A successful result is
+    recorded under the key.
+    """
     command = decode_command(wrapper.command)
     name = name_command(wrapper.key)
     if (known := read_key(archive.find_recent(store, name))) is not None:
@@ -102,7 +107,11 @@ def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None
 
 
 def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
-    """Return the task that a pending update with start or a recent duplicate with this key has reached, or None."""
+    """Return the task that an idempotency key leads to although no task holds that key, or None.
+
+    There are two such cases: an update with start that has not been answered yet, and a recent submission that was
+    answered with an existing task because of its unique key (see `record_duplicate`).
+    """
     pending = updates.find_pending_start(store, namespace, key)
     # Every submission has a key, so the expensive name is built only if there are records to search.
     if pending is not None or not store.history.recent_names:
@@ -111,6 +120,10 @@ def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
 
 
 def _put_key(store: Store, name: str, namespace: str, record: KeyRecord) -> None:
-    """Archive a key. It belongs to no task, so that a purge does not let a repeated request reach a later run."""
+    """Record a key under `name` in the history, unless a recent record already has that name.
+
+    The record belongs to no task. Otherwise, purging the task would delete the key, and a repeated request would be
+    applied again, possibly to a later run.
+    """
     if archive.find_recent(store, name) is None:
         archive.put(store, name, namespace, NO_TASK, pack(record))

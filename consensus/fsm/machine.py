@@ -155,6 +155,7 @@ class StateMachine:
         steps = 0
         if isinstance(batch, DecodedEntry):
             self._advance_time(batch)
+            # `self.index` is still the index of the previous entry, because `_publish` runs last.
             if not self.index:  # This is a new cluster's first entry, which alone sets the level without `RaiseLevel`.
                 now.level = max(now.level, batch.initial_level)
             if batch.expiry is not None:
@@ -164,7 +165,9 @@ class StateMachine:
             start_recovered_cluster(store, batch)
 
         self._housekeeper.run(steps)
-        while store.next_runs or store.throttle_index.suspects:  # Each of the two can cause work for the other.
+        # Create the next runs of workflows that have left signals unread, and fail tasks to break deadlocks. A new run
+        # can complete a deadlock, and a workflow that is failed for a deadlock can need a next run.
+        while store.next_runs or store.throttle_index.suspects:
             start_next_runs(store)
             deadlocks.resolve(store, endings.fail)
         if store.stale_priorities:
@@ -231,14 +234,19 @@ class StateMachine:
         self.conflicts_expired_early = now.conflicts_expired_early
 
     def _adjust_clocks(self, new: ClockAdjustments, stamp: int) -> None:
-        """Adopt the leader's corrections for downtime and for wall clocks that were set back."""
+        """Adopt the leader's corrections for downtime and for wall clocks that were set back.
+
+        `stamp` is the timestamp of the entry that carries the corrections. If the hosts' clocks are set back, the log's
+        timestamps do not follow them. The leader reports the difference as `setback_ms` instead, and the scheduling
+        time is the timestamp minus that setback.
+        """
         now = self._store.now
         old = now.adjustments
         self._store.timers.expect(0)  # The expiry of the history depends on the adjustments.
         now.adjustments = msgspec.structs.replace(new, downtime_ms=max(old.downtime_ms, new.downtime_ms))
         if old.setback_ms and not new.setback_ms and stamp < now.stamp:
-            # The scheduling time is the timestamp minus the setback. The clocks have stayed behind for so long that the
-            # leader moves the timestamps back instead, so the scheduling time does not change.
+            # The clocks have stayed behind for so long that the leader ends the setback and moves the timestamps back
+            # by the same amount. The scheduling time does not change, so the schedules stay as they are.
             now.stamp = stamp
         elif new.setback_ms != old.setback_ms:  # The scheduling time has jumped.
             reset_next_occurrences(self._store)
@@ -306,7 +314,11 @@ class StateMachine:
         return rejection_of(blobs.check_capacity, self._store, namespace, size_bytes)
 
     def ready_for(self, session: PeerSession, limit: int) -> list[Task]:
-        """Return the first `limit` ready tasks that a peer may claim now. This does not rely on `claimable`."""
+        """Return the first `limit` ready tasks that a peer may claim now.
+
+        Unlike `assignment_candidates`, this checks each scheduling class directly instead of using the `claimable`
+        index.
+        """
         store = self._store
         by_seq = store.by_seq
 
@@ -363,9 +375,10 @@ class StateMachine:
         return self._store.tasks.keys.get((namespace, key))
 
     def by_unique_key(self, key: UniqueKey) -> TaskId | None:
-        """Return the workflow that a signal with start would reach, or else the latest unfinished task.
+        """Return the unfinished task that a request reaches if it names this unique key, or None if no task has it.
 
-        Only tasks that have the key are considered. Return None if there is none.
+        Several tasks can have the key, and they then run one at a time. For workflows, the result is the oldest one
+        that can still read a signal. If there is none, or the tasks are not workflows, it is the latest task.
         """
         seqs = self._store.unique_keys.holders.get(key)
         if not seqs:

@@ -59,7 +59,12 @@ class ProposalDedup:
         return cache.by_number.get(number)
 
     def apply_once(self, op: Op, command: Command, apply_op: Callable[[Store, Op, Command], Applied]) -> Applied:
-        """Apply an operation if it is new, and otherwise return its cached result."""
+        """Apply an operation if it is new, and otherwise return its cached result.
+
+        `apply_op` applies the command. A duplicate whose result the peer has already received returns `ACKNOWLEDGED`.
+        An operation from an earlier process of the peer, or one that would exceed a limit of the cache, is rejected
+        without being applied. The caller must call `flush` after the last operation of the log entry.
+        """
         cache = self._caches.get(op.peer)
         session = self._store.sessions.records.get(op.peer)
         newest = 0 if cache is None else cache.record.incarnation
@@ -86,7 +91,10 @@ class ProposalDedup:
         return outcome
 
     def _raise_floor(self, cache: ProposerCache, floor: int) -> None:
-        """Discard the records whose results a peer has all received."""
+        """Store a peer's new `floor`, and delete the results below it, which the peer has received.
+
+        The results of one log entry share a record, which is deleted only when all of them are below the floor.
+        """
         self._store.proposers.touch(cache.record.peer)
         cache.record.floor = floor
         while cache.batches and cache.batches[0][0] < floor:

@@ -49,7 +49,8 @@ def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
 
 def next_published_version(store: Store, values: Mapping[str, VersionedValue]) -> int:
     """Return the version for the next change to a workflow's published values."""
-    # After a recovery, a reader may know higher versions than the surviving data has.
+    # After a recovery, a reader may know higher versions than the surviving data has. The recovery has derived the
+    # key-value version from the clock, at `TOKENS_PER_MS` per millisecond, so this floor allows one per millisecond.
     floor = store.now.version // TOKENS_PER_MS if store.now.recovered_index else 0
     return 1 + max([floor, *[each.version for each in values.values()]])
 
@@ -65,7 +66,10 @@ def _raise_published_versions(store: Store) -> None:
 
 
 def _jump(last: int, floor: int) -> int:
-    """Return the value at which a counter continues after a recovery."""
+    """Return the value at which a counter continues after a recovery.
+
+    `last` is its last known value, and `floor` is the value that `token_floor` has derived from the clock.
+    """
     if floor > last:
         return floor
     # The counter is ahead of the clock. It must still jump, but not beyond the range of tokens.

@@ -159,7 +159,10 @@ class StoreLoader:
         return store
 
     def _load(self, table: AnyTable, images: list[msgspec.Raw]) -> None:
-        """Decode records into a table, and add them to the indexes that the table does not maintain itself."""
+        """Decode records into a table, and add them to the indexes that the table does not maintain itself.
+
+        Those are the indexes of unfinished tasks, and the index of the locks that a waiter can acquire now.
+        """
         for record in map(msgspec.msgpack.Decoder(table.kind).decode, images):
             if table.key_of(record) in table.records:
                 raise CorruptStateError(f"table {table.name} has a duplicate key {table.key_of(record)!a}")

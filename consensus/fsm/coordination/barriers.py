@@ -1,6 +1,11 @@
 """Barriers, which release their parties once all of them have arrived.
 
-A party is one participant, and a generation is one round of a reusable barrier.
+A party is one participant, and a generation is one round of a reusable barrier. A party is *lost* if its lease has
+ended or it has withdrawn, so that the others no longer wait for it.
+
+A *double barrier* uses two generations for each round. In the *entry phase*, the parties wait until all have arrived.
+They are then *inside*. In the *exit phase*, they wait until all have departed. The exit phase is the generation whose
+`entry_generation` is set, and a departure is stored as an arrival in it.
 
 Invariants:
 - All parties of a generation pass, or none does. The log entry that ends a generation does no per-party work, so its
@@ -67,14 +72,21 @@ def result_of(record: BarrierGeneration | VoteRecord) -> Done:
 
 
 def _replay_result(store: Store, known: BarrierArrival, key: str) -> Done:
-    """Answer a repeated request. Only the outcome of a party's latest arrival is still known."""
+    """Answer a repeated request, whose idempotency key is `key`, with the current state of its generation.
+
+    Only a party's latest arrival is stored, so the repetition of an earlier request is rejected.
+    """
     if key == known.keys[-1]:
         return result_of(store.barriers.generations.records[known.generation])
     raise Rejection("arrival_superseded", field="party", party=known.party)
 
 
 def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
-    """Reject an arrival that `arrive` would reject after `preceding` arrivals at other barriers. Change nothing."""
+    """Reject an arrival that `arrive` would reject after `preceding` arrivals at other barriers. Change nothing.
+
+    `preceding` is above 0 when an attempt has staged several arrivals. All are validated before any is applied, so the
+    earlier ones must count towards the limits already.
+    """
     check_owned(store, (command.namespace,))
     # Only the lease of an attempt contains a dot.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) >= MAX_PER_ATTEMPT:
@@ -115,7 +127,11 @@ def _shorten_timeout(store: Store, generation: BarrierGeneration, timeout_ms: in
 
 
 def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, command: Arrive) -> None:
-    """Let a restarted barrier participant take over the arrival that it registered earlier under its name."""
+    """Let a restarted barrier participant take over the arrival that it registered earlier under its name.
+
+    The arrival moves to the new lease and gains the new idempotency key. If the party was counted as lost, it counts as
+    present again.
+    """
     _move_to_lease(store, known, command.lease)
     known.keys = [*known.keys, command.key][-MAX_RECENT_KEYS:]
     if known.is_lost:
@@ -134,7 +150,12 @@ def _move_to_lease(store: Store, arrival: BarrierArrival, lease: str) -> None:
 def _add_arrival(
     store: Store, generation: BarrierGeneration, known: BarrierArrival | None, key: str, party: Arrive | BarrierArrival
 ) -> None:
-    """Add a participant to a barrier's generation (round), replacing its arrival from an earlier round."""
+    """Add a party to a generation, which passes if it awaits no other party.
+
+    `known` is the party's arrival in an earlier generation, if any. It is deleted, and the new arrival takes over its
+    idempotency keys, followed by `key`. `party` supplies the name and lease. It is the `Arrive` command or, for a
+    departure from a double barrier, the party's arrival in the entry phase.
+    """
     keys = [key]
     if known is not None:
         keys = [*known.keys, key][-MAX_RECENT_KEYS:]
@@ -174,6 +195,7 @@ def depart(store: Store, command: Depart) -> Done:
     leaving = generations.get(joined.exit_generation or joined.number)
     if leaving is None or not leaving.entry_generation:  # There is no exit phase to join.
         raise Rejection("not_inside", field="party", party=command.party, name=command.name)
+    # A party that has already departed, or whose exit phase has ended, only gets the state of that phase.
     if leaving.state == "open" and known.generation != leaving.number:
         _shorten_timeout(store, leaving, command.timeout_ms)
         _add_arrival(store, leaving, known, command.key, known)
@@ -181,7 +203,11 @@ def depart(store: Store, command: Depart) -> Done:
 
 
 def _open_exit(store: Store, entered: BarrierGeneration) -> None:
-    """Start the exit phase of a double barrier, in which the parties wait for each other before they leave."""
+    """Start the exit phase of a double barrier, in which the parties wait for each other before they leave.
+
+    The new generation awaits only the parties that were present at the entry. It starts with the longest allowed
+    timeout, which each `Depart` command can shorten.
+    """
     number = store.next_ticket()
     until = store.now.elapsed + MAX_BARRIER_TIMEOUT_MS
     leaving = replace(entered, number=number, entry_generation=entered.number, until=until, since=store.now.stamp)
@@ -233,9 +259,11 @@ def force_end(store: Store, command: ResolveBarrier) -> Done:
 
 
 def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool = False) -> None:
-    """Remove a party whose lease has ended or that has stopped waiting.
+    """Remove a party whose lease has ended or, with `has_withdrawn`, that has stopped waiting.
 
-    If the others wait for it, the barrier's `on_death` decides whether they continue without it or the barrier breaks.
+    The others depend on the party if it was waiting with them, or if it is inside a double barrier and has not
+    departed. The barrier's `on_death` then decides what happens: `shrink` lets them continue without it, and `break`
+    ends the generation as broken. In all other cases, only the party's arrival is deleted.
     """
     generation = store.barriers.generations.records[arrival.generation]
     current = current_generation(store, arrival.namespace, arrival.name)

@@ -91,6 +91,7 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
             raise Rejection("key_reused", field="Idempotency-Key")
         return result_of(store, ticket)
     # Only a single lock that is already held, without a hold limit, can be acquired again.
+    # A ticket without a `fence` is still waiting, and `by_request` lists only the requests for several locks.
     if not ticket.fence or ticket.hold_ms or ticket.first in store.locks.index.by_request or len(command.names) > 1:
         raise Rejection("request_pending", field="owner", owner=command.owner or command.lease, name=ticket.name)
     # A share of 0 means exclusive use, which covers any request. A reader cannot become a writer.
@@ -112,7 +113,10 @@ def waiting_request(store: Store, command: Acquire) -> int:
 
 
 def _is_same_request(store: Store, command: Acquire, ticket: LockTicket) -> bool:
-    """Return whether a command asks for the same locks and permits as the request that created a ticket."""
+    """Return whether a command asks for the same locks and permits as the request that created a ticket.
+
+    The request's names are those of its existing tickets, followed by those that it has yet to request.
+    """
     tickets = tickets_of(store, ticket.first)
     names = (*[other.name for other in tickets], *tickets[-1].remaining)
     return (command.names, command.share) == (names, ticket.share)
@@ -177,7 +181,11 @@ def release(store: Store, command: Release) -> None:
 
 
 def _give_up(store: Store, ticket: LockTicket, key: str) -> bool:
-    """Undo one acquisition, or all of them if `key` is empty. Return whether that has removed the ticket."""
+    """Undo the acquisition with the idempotency key `key`, or all acquisitions of a ticket if `key` is empty.
+
+    An owner that has acquired a lock reentrantly has one key for each acquisition, and keeps the lock until the last is
+    gone. Return whether the ticket was removed.
+    """
     if key and ticket.keys != [key]:
         store.locks.tickets.touch(ticket.number)
         ticket.keys = [other for other in ticket.keys if other != key]
@@ -220,6 +228,9 @@ def force_release(store: Store, command: ForceRelease) -> Done:
     """Revoke a lock from its holders, and return the invalidated fencing tokens.
 
     A holder keeps others out until it releases the lock or its lease ends, unless the command `is_immediate`.
+
+    `command.fence` selects one holder, and 0 selects all of them, up to `MAX_REVOKED`. The lock's record notes who has
+    forced the release, and why.
     """
     address = (command.kind, command.namespace, command.name)
     now = store.now
@@ -261,7 +272,11 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
 
 
 def _find_ticket(store: Store, command: Acquire | Withdraw, name: str) -> LockTicket | None:
-    """Return the ticket with which the command's owner holds or waits for a lock. See `LockTicket.identity`."""
+    """Return the ticket with which the command's owner holds or waits for a lock. See `LockTicket.identity`.
+
+    An owner has at most one ticket for a lock. For a semaphore, each request takes further permits and has its own
+    ticket, so the idempotency key is part of the search.
+    """
     key = command.key if command.kind == "semaphore" else ""
     identity = (command.kind, command.namespace, name, command.lease, command.owner, key)
     return store.locks.tickets.records.get(store.locks.index.by_identity.get(identity, 0))
@@ -283,7 +298,11 @@ def end_lock_delay(store: Store, primitive: Primitive) -> None:
 
 
 def record_break(store: Store, primitive: Primitive, broken: ForcedRelease | None = None) -> None:
-    """Record the most recent forced release of a lock, or delete that record."""
+    """Record the most recent forced release of a lock, or delete that record.
+
+    Housekeeping calls this without `broken` after `BREAK_RETENTION_MS`. The lock's own record is then deleted too,
+    unless the lock is in use.
+    """
     with store.locks.primitives.edit(primitive):
         primitive.broken = broken
     close_if_idle(store, primitive)

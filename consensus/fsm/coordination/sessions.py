@@ -53,7 +53,11 @@ def renew_sessions(store: Store, command: RenewClientSessions) -> None:
 
 
 def _renew(store: Store, session: ClientSession) -> None:
-    """Give a session its full TTL again. The new `opened_index` makes `expire` ignore an earlier decision."""
+    """Give a session its full TTL again, and clear the mark that it is silent.
+
+    The leader's decision to expire a session names the `opened_index` that it has seen. Changing that index makes
+    `expire` ignore a decision that is still on its way through the log.
+    """
     store.leases.client_sessions.touch(session.id)
     session.opened_index = store.now.index
     session.opened_elapsed = store.now.elapsed
@@ -71,7 +75,11 @@ def renewable(store: Store, name: str) -> ClientSession | None:
 
 
 def _predates_recovery(store: Store, session: ClientSession) -> bool:
-    """Return whether a session must be left to expire. Ending it at once could reassign locks that are in use."""
+    """Return whether a session was last opened or renewed before the latest recovery or restore of the cluster.
+
+    Such a session cannot be renewed, because its client may hold locks that the surviving data lacks. It is left to
+    expire, because ending it at once could reassign locks that are in use.
+    """
     return session.opened_index < store.now.recovered_index
 
 
@@ -123,6 +131,7 @@ def _end(store: Store, session: ClientSession, state: SessionState) -> None:
 def release_attempt_locks(store: Store, lease: str) -> None:
     """Release the locks of a finished task attempt, and queue its barrier arrivals for removal."""
     for number in list(store.leases.requests.get(lease, ())):
+        # Tickets and barrier arrivals are numbered by the same counter, so `number` can belong to either.
         ticket = store.locks.tickets.records.get(number)
         if ticket is not None:
             remove_ticket(store, ticket, "released")

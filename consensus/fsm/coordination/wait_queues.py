@@ -39,7 +39,8 @@ def next_grantable(store: Store, address: Address) -> LockTicket | None:
         return None
     position = 0
     if primitive.kind == RING:
-        # The turn passes to the first waiter that is sorted behind the last holder, or else back to the first of all.
+        # Waiters are sorted by `(-priority, number)`, and `ring_position` is the `priority` of the last holder. The
+        # turn passes to the first waiter with a lower value than that, or else wraps around to the first of all.
         position = waiters.bisect_left((1 - primitive.ring_position, 0)) % len(waiters)
     _, number = waiters[position]
     ticket = store.locks.tickets.records[number]
@@ -47,7 +48,10 @@ def next_grantable(store: Store, address: Address) -> LockTicket | None:
 
 
 def is_free_for(store: Store, address: Address, share: int, priority: int) -> bool:
-    """Return whether a new request would be granted without waiting."""
+    """Return whether a new request would be granted without waiting.
+
+    `share` is the number of permits that the request needs, or 0 for exclusive use.
+    """
     primitive = store.locks.primitives.records.get(address)
     if primitive is None:
         return True
@@ -163,6 +167,9 @@ def open_primitive(store: Store, address: Address, limit: int) -> None:
     """Create the record of a lock, semaphore or election if it does not exist.
 
     The first request for an unused name sets the number of permits.
+
+    A record can outlast its holders and waiters (see `close_if_idle`), so an existing one that has none takes the new
+    `limit` too.
     """
     primitive = store.locks.primitives.records.get(address)
     if primitive is None:
@@ -186,13 +193,17 @@ def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: Detail = 
         for other in siblings:
             _remove_one(store, other, "released" if other.fence else kind, detail)
     elif siblings and siblings[-1].remaining:
-        # Without this, the request would look as if it were still waiting for the lock that it has released.
+        # The request held A and B, for example, and B was just removed. The ticket of A is now the last one, but still
+        # lists B in `remaining`, so `is_fully_granted` would conclude that the request is waiting for B.
         with store.locks.tickets.edit(siblings[-1]):
             siblings[-1].remaining = ()
 
 
 def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> None:
-    """Delete one ticket and emit its event, without regard to the other locks of its request."""
+    """Delete one ticket and emit its event, without regard to the other locks of its request.
+
+    The records of the lock and of an ended session are deleted too if this ticket was all that kept them.
+    """
     store.locks.tickets.drop(ticket.number)
     primitive = store.locks.primitives.records[ticket.address]
     # Watchers must learn that an operator has forced this release, and why.
@@ -252,7 +263,11 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
 
 
 def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
-    """Describe a wait for a lock as an edge of the wait-for graph."""
+    """Describe a wait for a lock as an edge of the wait-for graph.
+
+    The wait for a semaphore can end when any one holder releases it. The wait for another kind of lock depends on all
+    of its holders.
+    """
     holders = [ticket.party for ticket in holders_of(store, address, SEARCH_LIMIT)]
     any_release_suffices = address[0] == "semaphore"
     if any_release_suffices and len(holders) == SEARCH_LIMIT:

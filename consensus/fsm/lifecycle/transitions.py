@@ -165,7 +165,8 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
         store.throttle_index.start(task, now.elapsed)
         store.timers.stop_expiry(task)
     now.fence += 1
-    # Some starts promote the task that has been overtaken for longest, so that low priorities do not starve.
+    # One in `PROMOTION_INTERVAL` starts moves the task that has been overtaken for longest to the front of its queue,
+    # so that low priorities do not starve. The fencing token serves as the counter.
     overtaken = find_overtaken(store, task) if is_promotion_turn(now.fence) else None
 
     store.leave(task)
@@ -177,6 +178,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     task.fence = now.fence
     task.started_stamp = now.stamp
     if task.timeout_ms:
+        # The peer enforces the timeout itself. This later timer revokes the attempt if the peer does not report it.
         task.due_ms = now.elapsed + task.timeout_ms + store.bounds.attempt_grace_ms
     store.enter(task)
 
@@ -237,8 +239,12 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
 def stop(store: Store, task: Task) -> None:
     """Prepare a task for a state change by removing it from the indexes of its current state.
 
-    If it is running, also release its worker slot and, unless the attempt is stopping, its locks.
-    The tasks that it has staged in batches are discarded unless they are committed. `task.peer` is not cleared.
+    If the task is running, this also frees its worker slot, ends its probe of a circuit breaker, and discards the tasks
+    that the attempt has staged in batches, unless they are already committed. Housekeeping then releases the attempt's
+    locks, unless `keep_until_stopped` was called first.
+
+    The caller must set the new state and index the task again, or end it. `task.peer` is not cleared, because the next
+    timeline event still records it.
     """
     store.tasks.touch(task.id)
     store.leave(task)
@@ -296,7 +302,12 @@ def park(store: Store, task: Task, detail: Detail) -> None:
 
 
 def end_attempt(store: Store, task: Task, kind: str, detail: Detail) -> None:
-    """Complete a suspension, a restart or the change to the failure handler, after `stop` and the change of state."""
+    """Index a task in its new state, record the event `kind` and clear the task's peer.
+
+    This is the last step when a workflow suspends or restarts, or when a task moves on to its failure handler. The
+    caller must have called `stop` and set `task.state`. Unlike with `requeue`, a task that is now ready counts as
+    having become ready at this moment.
+    """
     if task.state is READY:
         _mark_ready(store, task)
     _leave_peer(store, task, kind, detail)

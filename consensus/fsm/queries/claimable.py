@@ -4,6 +4,10 @@ A task is claimable for a peer if the peer has its code and `class_blocking_reas
 make a peer plan, keep it from claiming other tasks in advance, and make the leader announce a commit at once. A task
 that cannot run therefore costs nothing until its obstacle changes.
 
+A *pool* is one peer's slots for either async or synchronous handlers. A peer *has the code* for a task if it has the
+required version of the handler, and that version accepts the task's arguments. A *scope* names a set of ready tasks
+that one change can affect, such as those of a namespace. A *class* is a scheduling class.
+
 Invariants:
 
 - The index is not replicated, and applying an entry never reads it.
@@ -34,12 +38,18 @@ MIN_CHECK_BYTES = 256
 
 @dataclass(slots=True)
 class CodeChecks:
-    """Which peers lack the code for which tasks, in a class whose tasks can differ in that."""
+    """Which peers lack the code for which tasks, in a class whose tasks can need different code.
+
+    A class can be too large to check at once, so `check_code` scans it in the order of its sort keys, over many calls.
+    `next_key` is the position of that scan. A new task can sort before that position, for example because it has a
+    higher priority, and the scan never goes back. Such a task is therefore listed in `arrivals`, as is every task that
+    arrives after the scan has ended.
+    """
 
     next_key: int | None
     """The tasks from this sort key on are unchecked. It is None once the scan has reached the end of the class."""
     arrivals: dict[int, None] = field(default_factory=dict)
-    """The unchecked tasks that have arrived behind the scan."""
+    """The sort keys of the unchecked tasks that the scan will not reach, because it has passed them or has ended."""
     lacking: dict[int, tuple[str, ...]] = field(default_factory=dict)
     """The peers that lack the code for each checked task, if any do."""
     lacking_counts: Counts[str] = field(default_factory=Counts)
@@ -49,7 +59,7 @@ class CodeChecks:
         return self.next_key is None and not self.arrivals
 
     def add(self, key: int) -> None:
-        """Note a new task. One behind the position of the scan would otherwise never be checked."""
+        """Note a new task of the class. It needs an entry in `arrivals` only if the scan will not reach it."""
         if self.next_key is None or key < self.next_key:
             self.arrivals[key] = None
 
@@ -66,7 +76,12 @@ class CodeChecks:
             self.lacking_counts.adjust(peer, 1)
 
     def take_unchecked(self, task_class: SchedulingClass) -> Iterator[int]:
-        """Yield the keys of the unchecked tasks. Each counts as checked once it has been yielded."""
+        """Yield the sort keys of the unchecked tasks: first those that the scan has missed, then the rest of the scan.
+
+        For example, if `next_key` is 50 and tasks with the keys 20 and 70 arrive, 20 comes from `arrivals`, and the
+        scan finds 70 in the class. Each key counts as checked once it has been yielded. The caller may stop at any key,
+        and the next call continues after it.
+        """
         while self.arrivals:
             yield self.arrivals.popitem()[0]
         if self.next_key is not None:
@@ -122,6 +137,7 @@ class ClaimableTasks:
         added = store.ready.added
         removed = store.ready.removed
         self.has_news = False
+        # Every scope in `changes.code` is also in `changes.obstacles`, so it needs no test of its own.
         if not (added or removed or store.changes.obstacles):
             return
         self._changed_pools.clear()
@@ -135,6 +151,7 @@ class ClaimableTasks:
         for task_class in dict.fromkeys([*removed.values(), *added.values()]):
             self._resize(task_class)
         for task_class in self._list_classes_in(store.changes.code):
+            # A session or a rollout has changed, so the earlier checks are outdated and the scan starts again.
             statuses[task_class].code = self._begin_code_checks(task_class)
         for task_class in self._list_classes_in(store.changes.obstacles):
             self._evaluate(task_class)
@@ -143,7 +160,11 @@ class ClaimableTasks:
         self._forget_changes()
 
     def check_code(self) -> None:
-        """Examine the versions and arguments of a bounded number of unchecked tasks."""
+        """Examine the versions and arguments of a bounded number of unchecked tasks.
+
+        A task then no longer counts for the peers that lack its code. The peer calls this between log entries, for as
+        long as `unchecked` is not empty.
+        """
         self.check_count += 1
         budget = CHECK_BUDGET_BYTES
         while self.unchecked and budget > 0:
@@ -171,8 +192,9 @@ class ClaimableTasks:
     def is_held_back(self, task: Task | NewTask) -> bool:
         """Return whether a quota, a circuit breaker or a pause is holding back the tasks that are like `task`.
 
-        A peer must not claim such a task in advance. The obstacle may be gone when the claim is applied, and
-        the task would then overtake those that have been waiting.
+        A peer must not claim such a task in advance, which means before the task is in the ready queue, for example
+        together with its submission. The obstacle may be gone when the claim is applied, and the task would then
+        overtake those that have been waiting.
         """
         store = self._store
         if self._awaited and ("namespace", task.namespace) in self._awaited:
@@ -217,7 +239,11 @@ class ClaimableTasks:
         self._count(task_class, status)
 
     def _begin_code_checks(self, task_class: SchedulingClass) -> CodeChecks | None:
-        """Return new checks for a class whose tasks may need different code, or None if all need the same."""
+        """Return new checks for a class whose tasks may need different code, or None if all need the same.
+
+        Tasks can need different code if the class has had a started workflow, which keeps its version, if a rollout
+        selects a version for each task, or if the handler has several signatures that accept different arguments.
+        """
         store = self._store
         handler = task_class.handler
         can_differ = task_class.may_be_pinned or handler_rollout(store, handler) or self._router.is_mixed(handler)
@@ -261,8 +287,12 @@ class ClaimableTasks:
         awaited: frozenset[Scope],
         scopes: tuple[Scope, ...],
     ) -> None:
-        """Store the result of evaluating a class, and index the class under the scopes that can change it."""
-        # Only the scopes that the class has begun or ceased to await change the counts.
+        """Store the result of evaluating a class, and index the class under the scopes that can change it.
+
+        `pools`, `awaited` and `scopes` are the new values of those fields of `status`. Empty values remove the class
+        from `_awaited` and `_by_scope`. The caller must then call `_count`.
+        """
+        # `_awaited` counts the classes that wait for each scope. Adjust it for those that this class gains or loses.
         for scope in awaited ^ status.awaited:
             self._awaited.adjust(scope, 1 if scope in awaited else -1)
             # Peers must learn at once that tasks have begun to wait for their attempts.
@@ -279,7 +309,11 @@ class ClaimableTasks:
         status.scopes = scopes
 
     def _count(self, task_class: SchedulingClass, status: ClassStatus) -> None:
-        """Bring the share of a class in `counts`, `candidates` and `unchecked` up to date."""
+        """Count the claimable tasks of a class for each pool, and apply the difference to the totals in `counts`.
+
+        A pool can claim all tasks of the class, except those for which its peer is known to lack the code. This also
+        adds the class to `candidates` and `unchecked`, or removes it from them.
+        """
         size = len(task_class.keys)
         code = status.code
         lacking = {} if code is None else code.lacking_counts

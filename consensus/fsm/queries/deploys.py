@@ -14,10 +14,13 @@ from quorate.scheduling.model.task import Task
 
 
 def find_expected_types(store: Store, task: Task) -> bytes:
-    """Return the digest of the earliest relevant types that may accept a task's arguments.
+    """Return the digest of the parameter types for which a task's arguments were presumably written.
 
-    A worker that rejects the arguments fails the task if it has these types. Otherwise, a deploy is to blame, and it
-    holds the task.
+    A worker uses it when its handler rejects the arguments. If the worker's types have this digest, the arguments are
+    simply invalid, and the task fails. Otherwise, a deploy has changed the types, and the task is held.
+
+    The result is the oldest of the replaced types that accepts the arguments, among those that were in use since the
+    outermost workflow was submitted. If none does, it is normally the digest from the task's own submission.
     """
     handler = store.handlers.records.get(task.handler)
     if not task.types_digest or handler is None or handler.declared is None or not handler.replaced_types:
@@ -27,6 +30,7 @@ def find_expected_types(store: Store, task: Task) -> bytes:
     for types in earlier:
         if accepts_arguments(Declaration(task.handler, types.signature), task.args):
             return types.digest
-    # If even the types of its submission reject the arguments, the task should fail under the current ones.
+    # If the types of the submission are among those that have just rejected the arguments, no deploy is to blame.
+    # Returning the current digest makes the task fail instead of being held.
     was_always_invalid = any(types.digest == task.types_digest for types in earlier)
     return handler.declared.types_digest if was_always_invalid else task.types_digest

@@ -66,7 +66,11 @@ class HoldQueries:
         return None
 
     def _search(self, ancestor: TaskId, root: TaskId, is_readable: IsReadable, limit: int) -> Iterator[Task]:
-        """Yield the held tasks for which the workflow `ancestor` waits, among the first `limit` that have `root`."""
+        """Yield the held tasks for which the workflow `ancestor` waits, among the first `limit` that have `root`.
+
+        `root` is the task at the top of `ancestor`'s tree. Held tasks are indexed by their root, so the search goes
+        upwards from each of them instead of downwards through all descendants.
+        """
         store = self._store
         # Only a workflow, or an ended one whose children have not stopped, waits for other tasks.
         if ancestor not in store.workflows.journals.records and ancestor not in store.workflows.abandoned.records:
@@ -107,5 +111,7 @@ class HoldQueries:
 def _waits_for_runs(schedule: ScheduleRecord, run_count: int) -> bool:
     """Return whether the next run of a schedule cannot start until an unfinished run ends."""
     if schedule.paused or schedule.spec.overlap == "replace":
-        return schedule.has_releasable_run  # The next occurrence may end a held run by cancelling it.
+        # A paused schedule has no next occurrence, and with `replace`, the next occurrence cancels the earlier run. In
+        # both cases, only a run that is already queued has to wait.
+        return schedule.has_releasable_run
     return schedule.spec.overlap != "allow" or run_count >= MAX_LIVE

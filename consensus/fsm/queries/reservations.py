@@ -41,9 +41,12 @@ def assignment_candidates(
 ) -> list[Task]:
     """Return the first `limit` ready tasks for `handlers` that a peer may claim, in queue order.
 
-    The list also includes tasks that have waited too long for resources, so that the peer can keep resources free for
-    them. They do not count towards `limit`. Of several such tasks with identical requirements, only the first is
-    listed. `woken_limit` limits the interchangeable workflows that their timers have woken.
+    Only the scheduling classes in `candidates` are searched. The list also includes starved tasks, which have waited
+    too long for resources, so that the peer can keep resources free for them. They do not count towards `limit`, and
+    only the first of each class is listed.
+
+    Workflows that their timers have woken form classes of their own. Each such class contributes at most `woken_limit`
+    tasks, or any number if that is None.
     """
     by_seq = store.by_seq
     starved: set[int] = set()

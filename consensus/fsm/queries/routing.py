@@ -78,7 +78,11 @@ class ArgumentRouter:
             yield from (declaration.of_version(version).signature for version in versions)
 
     def prefers_other_peer(self, handler: str, args: bytes, peer: str) -> bool:
-        """Return whether a peer's oldest version of a handler rejects arguments that another peer accepts."""
+        """Return whether `peer` rejects the arguments of a new task, and another live peer accepts them.
+
+        A peer in a minority partition asks this before it runs a task itself. Each peer is judged by the oldest version
+        of the handler that it has.
+        """
         if not self.is_mixed(handler):
             return False
         record = self._store.handlers.records[handler]
@@ -127,9 +131,11 @@ class ArgumentRouter:
         return self._routed_keys(session, keys)
 
     def _routed_keys(self, session: PeerSession, keys: SortedInts) -> Iterator[int]:
-        """Yield the runnable keys of a sample, and check a limited amount of arguments in each part of the sample.
+        """Yield the sort keys of the tasks that a peer can run, for a handler whose signature differs between peers.
 
-        Routes are cached, so the next call continues where this one stopped.
+        Only a sample of the class is searched: up to three parts of `SCAN_LIMIT` tasks, from its front, middle and end.
+        Computing a route decodes the task's arguments, so each part may decode only `CHECK_BUDGET_BYTES`. Cached routes
+        cost nothing, so the next call gets further than this one.
         """
         store = self._store
         has_found = False
@@ -153,7 +159,10 @@ class ArgumentRouter:
                 yield key
 
     def _drop_outdated_routes(self) -> None:
-        """Clear the cache if it is too large, or if a log entry has changed what the routes depend on."""
+        """Clear the cache if it is too large, or if a log entry has changed what the routes depend on.
+
+        The check runs at most once for each applied log index.
+        """
         if self._checked_index != self._store.now.index:
             self._checked_index = self._store.now.index
             is_outdated = any(self._inputs_of(handler) != inputs for handler, inputs in self._inputs.items())
@@ -188,9 +197,11 @@ class ArgumentRouter:
         return [sessions[peer] for peer in sorted(sessions) if handler in sessions[peer].info.handlers]
 
     def _compute_route(self, record: HandlerRecord, task: Task) -> Route | None:
-        """Return the peers that accept a task's arguments, or None if no known code does.
+        """Return the peers that accept a task's arguments. There are three kinds of result.
 
-        An empty route means that only the latest declared code does, and that no live peer can run it.
+        A route with peers restricts the task to them. An empty route means that no live peer accepts the arguments but
+        the latest declaration does, so the task waits for a peer with that code. None means that no known code accepts
+        them, so any peer may claim the task and fail it.
         """
         store = self._store
         args = task.current_args
@@ -206,7 +217,6 @@ class ArgumentRouter:
                 for version in allowed_versions(store, task, session)
                 if _accepts(record.declaration_on(session.peer), version, args)
             }
-        # An empty route makes the task wait for a peer with the latest code, which would accept it.
         if route or _accepts(record.declared, version_for(store, task, ""), args):
             return route
         return None
@@ -216,7 +226,8 @@ def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
     """Return a key that changes whenever the handler, version or arguments of a task may have changed."""
     if task.runtime is None:
         return task.id, False, 0
-    # A workflow's version and arguments change when it starts and restarts.
+    # A workflow's version and arguments change when it starts and restarts. Both add a timeline event, so `event_count`
+    # changes too.
     return task.id, task.runtime.failure_handler.is_active, task.event_count if task.runtime.has_journal else 0
 
 

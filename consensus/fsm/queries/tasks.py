@@ -218,6 +218,8 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def is_simple(self) -> bool:
         """Whether the filter uses only the fields that every task event has: namespace, queue, state and handler."""
+        # `reason` and `lineage_scope` may be set too. The caller checks the first, and the second matters only together
+        # with `parent` or `root`.
         return self == TaskFilter(
             self.namespace, self.queue, self.state, self.handler, reason=self.reason, lineage_scope=self.lineage_scope
         )
@@ -251,7 +253,10 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         )
 
     def _matches_failure_group(self, task: Task) -> bool:
-        """Return whether a task is an open failure in the selected group, or was skipped for one."""
+        """Return whether a task is an open failure that belongs to `failure_group`, or to any group if that is None.
+
+        With `includes_skipped`, a task also matches if it never ran because a dependency had a failure of that group.
+        """
         if not (group := failure_group_of(task)):
             return False
         if self.failure_group in (None, group):

@@ -75,6 +75,7 @@ class WorkflowQueries:
             problem = f"this release of Quorate cannot decode the journal ({error}); use the release that wrote it"
             return JournalPage((), record.length, room, record.seen, start, record.size_bytes, problem=problem)
         page = JournalPage(entries, record.length, room, record.seen, start, record.size_bytes, awaited=record.awaited)
+        # The remaining fields describe signals, so they keep their defaults for a workflow that has received none.
         if not (record.signals or record.backlog_signals):
             return page
         return replace(page, backlog=backlogs.list_names(store, record), signals_read=sum(record.signals_read.values()))

@@ -33,9 +33,13 @@ def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
 
 
 def admit(store: Store, new: NewTask) -> Task:
-    """Accept a task that was submitted and run in a minority partition. Such a task has no dependencies."""
+    """Create the record of a task that was submitted and run in a minority partition, and return it.
+
+    The task has already run, so no limit or quota can reject it. It has no dependencies. It is created as held, and the
+    caller must pass it to `adopt` in the same log entry.
+    """
     if new.options is not None and new.options.throttle and rejection_of(store.throttle_index.check_capacity, (new,)):
-        # The task has already run, so it is too late to reject it.
+        # The cluster has no room for another throttle, so the task is stored without its own.
         new = msgspec.structs.replace(new, options=msgspec.structs.replace(new.options, throttle=None))
     held = msgspec.structs.replace(new, held=True)  # Keep the task out of the ready queue.
     apply_submission(store, SubmissionPlan(ids=[new.id], new={new.id: held}))
@@ -43,7 +47,11 @@ def admit(store: Store, new: NewTask) -> Task:
 
 
 def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
-    """Apply a result from a minority partition to an unfinished task in any state."""
+    """Apply a result from a minority partition to an unfinished task in any state.
+
+    The result ends the running attempt if it is that attempt's own. Otherwise, a new attempt is started and ended here,
+    and any running one is revoked. A failure follows the task's retry policy, so the task may be unfinished afterwards.
+    """
     outcome = outcome_of(offline_result)
     if outcome is None:  # `reconcile` has already rejected such a malformed result.
         return
@@ -63,7 +71,8 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     else:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
     if task.runtime is not None and task.id in store.tasks.records:
-        # The task will run again, and the stamp must not describe that attempt.
+        # `island_stamp` says that the task's outcome comes from a minority partition, and when it was reached. This
+        # task will run again, and its next attempt is an ordinary one.
         task.runtime.island_stamp = 0
 
 

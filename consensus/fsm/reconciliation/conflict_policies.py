@@ -174,7 +174,11 @@ def _escalate(store: Store, conflict: ConflictRecord, detail: Message) -> None:
 
 
 def _compare(store: Store, conflict: ConflictRecord, rule: OnConflict, cluster: ConflictSide) -> None:
-    """Decide a conflict in which both sides have ended, and neither has failed."""
+    """Decide a conflict in which both sides have ended, and neither has failed.
+
+    `rule` is `merge`, `keep_latest`, `keep_first`, or `keep_majority` between two minority partitions, which counts as
+    `keep_first`. The peer ID breaks a tie between equal end times.
+    """
     if rule == "merge":
         if cluster.state is CANCELLED:  # The cluster has no result to merge.
             conflicts.settle(store, conflict, "cluster", coded("conflict.cancelled"))
@@ -275,8 +279,9 @@ def advance(store: Store, conflict: ConflictRecord) -> None:
 
 
 def _decide_again(store: Store, conflict: ConflictRecord, ended: Task) -> None:
-    """Apply the policy to the task's new final record on the majority side."""
+    """Apply the policy again, because the task has ended in the cluster with the new outcome in `ended`."""
     conflicts.update_cluster_side(store, conflict, ended)
+    # Return to the phase of a new conflict, which awaits no task. `decide` then chooses the next phase.
     conflicts.set_phase(store, conflict, "needs_intervention")
     decide(store, conflict)
 
@@ -289,6 +294,7 @@ def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None
     task = current_task(store, conflict)
     # If the task was purged, `_replace_result` settles the conflict and says so.
     if task is None or task.end_seq == conflict.merge_base:
+        # Present the merged result as one attempt from a minority partition, so that the same code adopts it.
         ops = (SetResult(merged.result or b"null"),)
         result = OfflineResult(conflict.task, None, 0, merged.peer, 1, merged.started_stamp, merged.ended_stamp, ops)
         _replace_result(store, conflict, result, "merged")

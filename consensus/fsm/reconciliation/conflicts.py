@@ -45,7 +45,11 @@ class TaskMatch(msgspec.Struct, frozen=True):
 
 
 def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
-    """Find the task of an uploaded result, and decide whether the result is new, repeated or in conflict."""
+    """Find the task of an uploaded result, and decide whether the result is new, repeated or in conflict.
+
+    A match without a `cause` can be applied as it is: it completes an unfinished task or, if it has no task, creates
+    one. The cause `gone` means that the cluster once had the task, but no longer has its record.
+    """
     task = find_in_state(store, offline_result) or _from_history(store, offline_result)
     if task is None:
         # Some tombstones hold only a result for dependents, without the task record.
@@ -113,7 +117,10 @@ DEFAULT_OPTIONS = PartitionOptions()
 
 
 def is_full(store: Store) -> bool:
-    """Return whether unresolved conflicts alone fill the conflict table, so that no new conflict fits."""
+    """Return whether unresolved conflicts alone fill the conflict table, so that no new conflict fits.
+
+    Settled conflicts can be deleted early to make room, so the limit on bytes counts as reached only when none is left.
+    """
     index = store.reconciliation.index
     return open_count(store) >= CONFLICTS_MAX or (not index.settled.head and index.size >= CONFLICT_BYTES_MAX)
 
@@ -121,7 +128,11 @@ def is_full(store: Store) -> bool:
 def create(
     store: Store, episode: ReconciliationRecord, offline_result: OfflineResult, match: TaskMatch
 ) -> ConflictRecord:
-    """Record a new conflict between the two sides of a network partition, keeping the results of both."""
+    """Record a new conflict between the two sides of a network partition, keeping the results of both.
+
+    `match` must have a `cause`. The conflict is added to the counts of `episode`, the record of the uploading peer's
+    partition. The caller must then apply the policy with `decide`.
+    """
     assert match.cause is not None
     store.now.reconciled += 1
     task = match.task

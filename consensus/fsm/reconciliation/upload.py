@@ -28,6 +28,7 @@ def reconcile(store: Store, command: Reconcile) -> Done:
     rest again.
     """
     episode = store.reconciliation.episodes.records.get((command.episode.peer, command.episode.started_ms))
+    # The peer numbers the results of one partition from 0, and `command.first` is the number of this batch's first.
     uploaded = 0 if episode is None else episode.uploaded
     if command.first > uploaded:
         raise Rejection("gap", field="first", first=command.first, received=uploaded)
@@ -45,7 +46,8 @@ def reconcile(store: Store, command: Reconcile) -> Done:
     outcomes = ["duplicate"] * (len(command.results) - len(fresh))
     store.reconciliation.episodes.touch(episode.key)
     for offline_result in fresh:
-        # The first new result was checked above. A rejected command must change nothing, so this one ends early.
+        # The first new result was checked before any change. If a later one is not admissible, the command cannot be
+        # rejected any more, because it has changed the state. It returns a shorter list instead.
         if episode.uploaded > uploaded and rejection_of(_check_admissible, store, command, offline_result):
             return Done(outcomes)
         outcomes.append(_reconcile_one(store, episode, offline_result))

@@ -113,14 +113,21 @@ def add(store: Store, command: AddBlobs) -> None:
 
 
 def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
-    """End one upload for each reference of an applied command, so that only references keep the blob from now on."""
+    """End one pending upload for each item of `blobs`, which lists the references of a command that has succeeded.
+
+    A pending upload keeps a blob that nothing refers to yet. The records of the command now do that instead.
+    """
     for record in map(store.blobs.records.__getitem__, blobs):
         if record.uploads:
             _count_upload(store, record, -1)
 
 
 def hasten_uploads(store: Store) -> None:
-    """Let the existing uploads expire soon. A command that comes too late is rejected, and its sender uploads again."""
+    """Shorten the wait of all pending uploads to `ERASURE_UPLOAD_MS`, because an erasure has begun.
+
+    An unused upload can be a copy of a purged value. If the command for an upload arrives after the blob has been
+    deleted, it is rejected, and its sender uploads the blob again.
+    """
     deadline = store.now.elapsed + ERASURE_UPLOAD_MS
     for record in [record for record in store.blobs.records.values() if record.until_elapsed > deadline]:
         with store.blobs.edit(record):
@@ -128,7 +135,11 @@ def hasten_uploads(store: Store) -> None:
 
 
 def _count_upload(store: Store, record: BlobRecord, change: int) -> None:
-    """Add an upload, which keeps the blob for a while without a reference, or end one."""
+    """Add a pending upload of a blob if `change` is 1, or end one if it is -1.
+
+    Pending uploads keep the blob without a reference until `until_elapsed`. All of them share that deadline, and each
+    new upload extends it.
+    """
     with store.blobs.edit(record):
         if change > 0:
             if record.until_elapsed <= store.now.elapsed:
@@ -181,7 +192,11 @@ def next_release(is_failure: bool, store: Store, end_seq: int) -> int:
 
 
 def release(is_failure: bool, store: Store, end_seq: int) -> None:
-    """Release the blobs of a pool's oldest row if it has expired. Otherwise the pool is over its budget."""
+    """Drop the references to blobs of one row in a pool of the history, as a step of housekeeping.
+
+    `end_seq` identifies the pool's oldest row that has blobs. If that row has expired, its references are dropped.
+    Otherwise, this step is due because the pool is over its budget, and `_expire_early` chooses a row to delete.
+    """
     oldest = store.history.blob_rows.records[end_seq]
     if retention.deletion_time(store, oldest.ended_age, is_failure) <= store.now.elapsed:
         store.history.blob_rows.drop(end_seq)
@@ -190,9 +205,11 @@ def release(is_failure: bool, store: Store, end_seq: int) -> None:
 
 
 def _expire_early(store: Store, is_failure: bool) -> None:
-    """Delete the oldest row with blobs of the namespace that has the most bytes of them in a pool.
+    """Delete a row with blobs before it expires, to bring a pool of the history back within its budget.
 
-    The rows of its archive go with it. The deletion is reported unless the row has already left the history.
+    The row is the oldest one of the namespace whose blobs take the most bytes in the pool. If it is a task, the rows of
+    its archive are deleted too. The deletion is reported as an early expiry, unless another limit has already removed
+    the row.
     """
     pool = store.blob_index.pool_of(is_failure)
     # Among namespaces of the same size, take the one with the oldest row.

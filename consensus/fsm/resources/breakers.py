@@ -78,7 +78,10 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
 
 
 def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, totals: WindowTotals) -> None:
-    """Count the outcome of the attempt with the token `fence` in one breaker, and open or close it."""
+    """Count the outcome of the attempt with the token `fence` in one breaker, and open or close it.
+
+    A breaker is closed by deleting its record. While it is open or half-open, only the outcomes of its probes count.
+    """
     rule = rule_of(store, kind, name)
     if rule is None:
         # The breaker has been removed from the configuration.
@@ -119,7 +122,11 @@ def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule
 
 
 def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
-    """Add an outcome to the window of a closed breaker, and keep its record for as long as the window needs it."""
+    """Add an outcome to the window of a closed breaker, and set the time at which its record is deleted.
+
+    A handler's record is kept for one window after its last failure. A peer's record expires together with the
+    `ALL_PEERS` marker, which is one window after the last failure on any peer.
+    """
     elapsed = store.now.elapsed
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
     # The records of all peers expire together with the marker, so that they cover the same period.

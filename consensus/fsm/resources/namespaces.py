@@ -57,8 +57,9 @@ def _tokens(store: Store, namespace: NamespaceRecord) -> int:
 def check_quotas(store: Store, tasks: Iterable[NewTask], *, is_only_child: bool = False) -> None:
     """Reject new tasks that would exceed a quota of any of their namespaces.
 
-    If started workflows and the tasks behind their throttles fill the `live` quota, no workflow could ever make a call
-    and end. The only child of a workflow is then accepted beyond it.
+    `is_only_child` says that a workflow without unfinished children submits exactly one. That child may exceed the
+    `live` quota if started workflows and throttled tasks alone fill it. Otherwise, every workflow would wait for room
+    for its next call, and none could end to make that room.
     """
     for namespace, count in _count_by_namespace(store, tasks):
         _check_quota(store, namespace, count, is_only_child)
@@ -81,7 +82,8 @@ def _count_by_namespace(store: Store, tasks: Iterable[NewTask]) -> list[tuple[Na
 def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_child: bool) -> None:
     """Reject `count` new tasks if their namespace is closed, has too many unfinished tasks or exceeds its rate.
 
-    The only child of a workflow may exceed a quota that workflows fill, or none of them could ever end.
+    See `check_quotas` for `is_only_child`. The two burst checks reject a request that could never fit, with another
+    code than one that only has to wait.
     """
     name = namespace.name
     check_open(store, name)
@@ -103,7 +105,11 @@ def _is_filled_by_workflows(store: Store, namespace: NamespaceRecord) -> bool:
 
 
 def check_bursts(known: Mapping[str, NamespaceRecord], counts: Mapping[str, int]) -> None:
-    """Reject the number of new tasks in each namespace if even an idle namespace would not accept them at once."""
+    """Reject a request that has more tasks for a namespace than its `live` quota or its burst size.
+
+    Such a request could not succeed even in an idle namespace. `known` has the settings of the namespaces, and `counts`
+    the number of new tasks in each.
+    """
     for name in sorted(counts.keys() & known.keys()):
         _check_live_burst(known[name], counts[name])
         _check_rate_burst(known[name], counts[name])

@@ -105,10 +105,13 @@ def update_boost(store: Store, task: Task) -> None:
 
 
 def find_overtaken(store: Store, task: Task) -> Task | None:
-    """Return the task that has waited longest among those that a ready task overtakes in its queue or throttle.
+    """Return the task that has waited longest among those that `task`, which is about to start, overtakes.
 
-    These are the tasks of lower priorities and, if the task has a `start_rank`, the workflows and calls of its own.
-    Return None if none of them has waited for `PROMOTION_AGE_MS`.
+    `task` overtakes the tasks of lower priority in its queue and behind its throttle. Started workflows and their
+    children also go in the order in which the workflows have started (`start_rank`). A task with such a rank can
+    therefore overtake workflows and children of its own priority that became ready before it.
+
+    Return None if no overtaken task has waited for `PROMOTION_AGE_MS`.
     """
     # A promoted task was itself moved to the front for having been overtaken, so it promotes no other.
     if task.runtime is not None and task.runtime.position.is_promoted:
@@ -119,7 +122,7 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
     if store.ready.has_lower_priority(task, priority):
         queues += store.ready.queued_with(task)
     found = [oldest_below(priority, ready_before, queues)]
-    # An early rank also overtakes the workflows of the same priority that have waited longer.
+    # `priority + 1` includes the task's own priority in the search.
     if task.start_rank:
         workflow_queues = store.ready.queued_with(task, only_workflows=True)
         found.append(oldest_below(priority + 1, min(ready_before, task.ready_elapsed), workflow_queues))
@@ -154,7 +157,11 @@ def _list_unfinished(store: Store, tasks: Iterable[TaskId]) -> list[Task]:
 
 
 class Urgency(msgspec.Struct, frozen=True, gc=False):
-    """The priority, expected run time and latest start time that a task passes on to the tasks it depends on."""
+    """The priority, expected run time and latest start time that a task passes on to the tasks it depends on.
+
+    `tail_ms` is the expected run time of the task plus that of its longest chain of dependents. `latest_ms` is the Unix
+    time by which the task must start for it and its dependents to meet their deadlines, or 0 if they have none.
+    """
 
     priority: int
     tail_ms: int
@@ -162,10 +169,11 @@ class Urgency(msgspec.Struct, frozen=True, gc=False):
 
 
 def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
-    """Pass the priorities and deadlines of the `waiting` tasks on to the tasks that they depend on.
+    """Pass the priorities and deadlines of the `waiting` tasks on to the tasks that they depend on, recursively.
 
-    `first` is the sequence number of the first task in the submission that is being applied. Each task is processed
-    before its dependencies, so that one pass is enough.
+    Tasks with a sequence number of at least `first` belong to the submission that is being applied. Those that have
+    dependencies are in `waiting` themselves, and each is processed after its dependents, so one pass is enough for
+    them. Older tasks are followed only if they have changed, and at most `MAX_VISITS` of them.
     """
     budget = MAX_VISITS
     for task in waiting if len(waiting) == 1 else _dependents_first(waiting):
@@ -210,7 +218,8 @@ def urgency_of(store: Store, task: Task) -> Urgency:
 def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
     """Let `task` inherit the priority and deadline of a dependent task, and return whether anything changed."""
     old = (task.runtime or EMPTY_RUNTIME).inherited
-    # The task must start its own run time before the dependent's latest start. 0 is reserved for no deadline.
+    # The task must finish by the time at which the dependent must start, so its own run time is subtracted. The result
+    # stays above 0, which means "no deadline".
     latest_ms = max(1, urgency.latest_ms - expected_ms(store, task.current_handler)) if urgency.latest_ms else 0
     is_higher = urgency.priority > effective_priority(task)
     # Small changes are ignored, because each one would be passed on through the whole graph.

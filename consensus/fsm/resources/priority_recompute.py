@@ -26,7 +26,11 @@ MAX_VISITS = 10_000
 
 
 def recompute_priorities(store: Store) -> None:
-    """Recompute the inherited priority and deadline of each task whose dependents changed in this log entry."""
+    """Recompute the inherited priority and deadline of each task whose dependents changed in this log entry.
+
+    This empties `store.stale_priorities`. Tasks that the budget does not reach keep their old values, and are not
+    queued for a later entry.
+    """
     stack = [*store.stale_priorities]
     store.stale_priorities = {}
     budget = MAX_VISITS

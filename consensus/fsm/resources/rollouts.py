@@ -111,7 +111,11 @@ def assign_variants(store: Store, task: Task) -> None:
 
 
 def override_version(store: Store, task: Task, version: str) -> None:
-    """Give an attempt that has just started the other version of its handler's rollout."""
+    """Replace the handler version that the rollout has selected for an attempt that has just started.
+
+    A claim asks for this if the selected version rejects the task's arguments. `variants.rollouts` lists the rollouts
+    whose new variant the attempt uses, so it is updated to count the outcome for the right variant.
+    """
     runtime = runtime_of(task)
     rollout = store.rollouts.records[task.current_handler]
     names = set(runtime.variants.rollouts) - {rollout.name}
@@ -148,7 +152,10 @@ def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "fail
 
 
 def _find_stats(store: Store, rollout: RolloutRecord, task: Task) -> VariantStats | None:
-    """Return the statistics of the variant that an attempt has used, or None if its workflow has a third version."""
+    """Return the statistics of the variant that an attempt has used.
+
+    A started workflow keeps its handler version, which may be neither of the rollout's two. Return None in that case.
+    """
     if rollout.kind == "handler" and (pinned := pinned_version(store, task)):
         return {rollout.old: rollout.old_stats, rollout.new: rollout.new_stats}.get(pinned)
     uses_new = task.runtime is not None and rollout.name in task.runtime.variants.rollouts

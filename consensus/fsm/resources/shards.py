@@ -70,7 +70,8 @@ def activate(store: Store, command: ActivateShard) -> None:
 def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecord:
     """Return the record of a shard whose recovered group replaces the group that is known to serve it.
 
-    The group with the highest generation serves a shard, and issues higher tokens than all earlier groups.
+    The group with the highest generation serves a shard. A generation is normally the Unix time of the recovery. This
+    also raises the counters of fencing tokens and key-value versions above those of all earlier generations.
     """
     known_generation = local.groups.get(local.name, local.group).generation
     if recovery_ms > known_generation:
@@ -109,7 +110,12 @@ def find_data(store: Store, namespace: str) -> str:
 
 
 def transfer(store: Store, command: TransferNamespace) -> None:
-    """Give a namespace without data to another shard, together with the tokens above which that must continue."""
+    """Give a namespace without data to another shard.
+
+    The owner record includes this shard's latest fencing token and key-value version, so that the recipient can
+    continue above them. The command is rejected if the namespace has data, or if the proposer's search of the history
+    for its tasks is outdated.
+    """
     namespace = command.namespace
     now = store.now
     # This rejects the command in a cluster without shards.

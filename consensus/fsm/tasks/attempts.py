@@ -94,7 +94,10 @@ def _finish_workflow_attempt(store: Store, task: Task, outcome: WorkflowOutcome)
 
 
 def _accept_cancellation(store: Store, task: Task) -> None:
-    """End a workflow that has cleaned up. It fails if its total timeout has requested the cancellation."""
+    """End a workflow that has finished its cleanup after a request to cancel it.
+
+    It normally ends as cancelled. If the request came from its total timeout, it fails with that error instead.
+    """
     record = journals.find_open(store, task.id) or WorkflowRecord(task.id)
     if record.cancellation_error is None:
         endings.cancel(store, task, record.cancellation or "", has_stopped=True)
@@ -146,6 +149,7 @@ def _end_hold(store: Store, task: Task, command: MakeReady) -> None:
         task.not_before_ms = command.not_before_ms
         if task.runtime is not None:
             task.runtime.delay = replace(task.runtime.delay, until_age=0)  # The new time replaces any delay.
+    # A started workflow gets a journal entry with the choices that the operator has made for it.
     runs.release(store, task, Released(command.skip, command.accept))
     transitions.enqueue(store, task, "made_ready")
     store.throttle_index.suspect(task.id)  # Its new wait may complete a deadlock.
@@ -164,7 +168,8 @@ def set_priority(store: Store, command: SetPriority) -> None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)
     record_event(store, task, "prioritized", str(command.priority))
-    # The dependencies inherit a higher priority at once. A lower one is recomputed at the end of the log entry.
+    # The dependencies inherit a higher priority at once. A lower one is recomputed at the end of the log entry. No task
+    # is new here, so the last argument is above every sequence number.
     propagate_urgency(store, [task], store.now.seq + 1)
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
     pass_priority_to_children(store, task)

@@ -87,9 +87,11 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
         raise Rejection("already_ended.checkpoint", task=command.task)
     store.checkpoints.touch(command.task)
     saved.rejected = ""
-    # The fencing token tells later attempts from one that is running now, which must not undo the choice.
+    # An attempt that is running now has not resumed from this checkpoint. `chosen_at` lets `append` tell it from later
+    # attempts, which have higher fencing tokens, so that its checkpoints do not cancel the choice.
     record.chosen = saved.number
     record.chosen_at = store.now.fence
+    # If the task has failed, the choice exists only in the replicated copy of its archive, so keep that for the retry.
     archive.keep_copy(store, command.task)
     task = store.tasks.records.get(command.task)
     if task is not None:

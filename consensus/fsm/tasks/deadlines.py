@@ -58,7 +58,10 @@ def expire(store: Store, task: Task) -> None:
 
 
 def deadline_for_retry(store: Store, task: Task | NewTask) -> int:
-    """Return the deadline of a manual retry, or 0. One that has passed could cancel the retry before it starts."""
+    """Return the deadline that a manual retry keeps, or 0 if the task has none or it has passed.
+
+    A deadline in the past could cancel the retry before it starts.
+    """
     return task.deadline_ms if task.deadline_ms > store.scheduling_ms else 0
 
 

@@ -82,7 +82,11 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
 
 
 def retract_notifications(store: Store, ended: Tombstone) -> None:
-    """Make the dependents that were told of a task's end wait for it again, because it is being retried."""
+    """Make the dependents that were told of a task's end wait for it again, because it is being retried.
+
+    Only dependents that still wait for another dependency are affected. Their count of pending dependencies includes
+    this task again.
+    """
     for seq in store.graph.dependents.get(ended.id, ()):
         if ended.notify_state is NotifyState.PENDING and seq > ended.notified_seq:
             return  # The remaining dependents have not been told yet.

@@ -37,7 +37,12 @@ Operation = StageTasks | Effect
 
 
 class StagedEffects(msgspec.Struct):
-    """The side effects that an attempt staged, which are validated together before any of them is applied."""
+    """The side effects that an attempt staged, which are validated together before any of them is applied.
+
+    Create one object for each commit, call `validate` and then, if that has not raised, `apply`. `lease` is the
+    attempt's lease, which must hold the locks that it releases. `task` is the attempt's task, whose unique key counts
+    as free for the staged tasks. The fields from `kind` on hold what has been validated.
+    """
 
     store: Store
     lease: str
@@ -98,7 +103,9 @@ class StagedEffects(msgspec.Struct):
             if ticket.number in store.locks.tickets.records:
                 remove_ticket(store, ticket, "released")
         for arrival in self.arrivals:
-            with suppress(Rejection):  # A client has already used the key for this party.
+            # Validation has covered every rejection but one: a client may have used the same idempotency key for an
+            # earlier arrival of this party. The arrival is then skipped, because other effects are already applied.
+            with suppress(Rejection):
                 arrive(store, arrival)
         if self.changes is not None:
             kv.apply_changes(store, self.changes, task.id, task.principal)

@@ -89,16 +89,18 @@ def _update_workflows(store: Store, task: Task) -> None:
     """Close the journal of an ending task if it is a workflow, and tell the workflow that has called it."""
     signals.hand_over_unread(store, task, task.state)
     closing.close_journal(store, task, has_succeeded=task.state is SUCCEEDED)
-    store.throttle_index.suspect(task.id)  # It now waits for the children that it has left, which may be a deadlock.
+    # An ended workflow still waits for its abandoned children to stop, and that wait can complete a deadlock.
+    store.throttle_index.suspect(task.id)
     if task.lineage is not None:
         children.end_call(store, task.lineage.parent, children.outcome_of(store, task))
 
 
 def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
-    """Prepare the retry of a failed task, which needs the outcomes of its dependencies.
+    """Preserve the outcomes of a failed task's dependencies, which a manual retry of the task will need.
 
-    Return the usable outcomes for the task's archive. The dependencies that are still unfinished get the retention of
-    failures instead.
+    Return the outcomes that the caller must store in the task's archive: those of the ended dependencies that have
+    succeeded, or of all ended ones if the task runs after failures too. An unfinished dependency has no outcome yet. It
+    is marked `is_needed_for_retry` instead, so that the history keeps it for as long as it keeps failures.
     """
     if task.id in store.graph.dependents:
         runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.

@@ -51,6 +51,10 @@ def fail_attempt(
 
     `planned` is the decision of a recovery strategy. If it is None, the task is retried after `retry_ms`, provided
     that this is given and that the task has retries left.
+
+    Two cases do not use up a retry. A started workflow can continue after some errors that its function did not raise,
+    such as the loss of its worker (see `runs.survive`). A workflow's child whose handler is missing stalls instead of
+    failing.
     """
     if planned is None:
         # A failure handler has a retry policy of its own, which the peer has already applied to `retry_ms`.
@@ -113,7 +117,8 @@ def fail_task(
     store.tasks.touch(task.id)
     close_plan(task, "failed_again")
     planned = decision_for(task, failure, _final_action(task))
-    # A task that is simply skipped for its dependency records no plan, because nothing was decided.
+    # The task records a recovery plan except in the ordinary case, in which a failed dependency makes it fail by the
+    # default policy.
     if failure == "deadline" or planned.action != "fail" or planned.strategy != BUILT_IN:
         add_plan(store, task, planned)
     if task.is_in_failure_handler:  # The task has failed before, and keeps that error.
@@ -130,6 +135,8 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
     """Requeue a task whose peer failed, or put it on hold if it is suspected of crashing peers.
 
     If a recovery strategy chose another action for this case when the task was submitted, that action is taken instead.
+
+    `failure` is `poison` if the task has been blamed for too many peer failures, and otherwise `peer_lost`.
     """
     planned = decision_for(task, failure, "hold" if failure == "poison" else "retry")
     add_plan(store, task, planned)
@@ -144,7 +151,11 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
 
 
 def decision_for(task: Task, failure: FailureType, default_action: RecoveryAction) -> PlannedRecovery:
-    """Return the recovery action that was chosen at submission for this type of failure, or else `default_action`."""
+    """Return the recovery action that was chosen at submission for this type of failure, or else `default_action`.
+
+    The state machine cannot call a recovery strategy, so the decisions for the failures that it detects are computed in
+    advance and stored with the task. They do not apply to its failure handler.
+    """
     if task.options is not None and not task.is_in_failure_handler:
         for decision in task.options.precomputed_recovery:
             if decision.failure == failure:
@@ -196,7 +207,11 @@ def _apply_decision(store: Store, task: Task, error: TaskError, planned: Planned
 
 
 def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecovery, reason: str) -> None:
-    """Hold a task that is not retried, start its failure handler or fail it."""
+    """Hold a task that is not retried, start its failure handler or fail it.
+
+    If the failure handler itself has failed, the task ends with its original error. Otherwise, a task that ends here
+    gets `error` and `reason`.
+    """
     if planned.action == "hold":
         transitions.park(store, task, coded("task.parked", strategy=planned.strategy, error=error.type))
     elif task.is_in_failure_handler:

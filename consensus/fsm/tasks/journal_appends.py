@@ -68,7 +68,7 @@ def append(store: Store, command: AppendJournal) -> Done:
 
 
 def _has_side_effects(command: AppendJournal) -> bool:
-    """Return whether a command has more than its records and status. That of a step usually has not."""
+    """Return whether a write does more than add records and update the status. A step's write usually does not."""
     return bool(command.tasks or command.effects or command.signal or command.ignored)
 
 
@@ -90,16 +90,18 @@ def _append_with_side_effects(
     if repeated_ids:
         tasks = [remove_past_limits(store, new) if new.id in repeated_ids else new for new in stage.tasks]
         stage = replace(stage, tasks=tuple(tasks))
+        # The earlier tasks of these children have left the history, so they would start again from the beginning.
         forgotten = [new for new in new_children if new.id in repeated_ids and new.id not in repeated]
         appends.check_forgotten(store, record, forgotten)
     ignored = _find_ignored(store, command)
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
     if stage.tasks:
-        # A single child may exceed a quota that workflows have filled, or none of them could ever end.
+        # A workflow without unfinished children may submit one beyond the quota. See `namespaces.check_quotas`.
         is_only_child = len(new_children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
-        # Any choice lets a child workflow continue from its failure, or start again if it cannot continue.
+        # If the operator has chosen where this workflow's retry continues, that also permits the retry of its child
+        # workflows. Each continues from its failure, or starts again if it cannot.
         staged.tasks.choice = "failure" if record.has_choice else None
         staged.tasks.on_created = partial(appends.link_child, task, calls)
         # A signal with start may reach an existing run instead of starting one. The journal must record that run's ID.
@@ -116,9 +118,11 @@ def _append_with_side_effects(
 
 
 def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, repeated: dict[TaskId, Task]) -> None:
-    """Deliver the results of the repeated calls that have succeeded meanwhile, and cancel the cancelled calls.
+    """Finish a write by handling the calls that end without running a new task.
 
-    `repeated` has the earlier tasks of the calls that a retried workflow makes again.
+    `repeated` has the earlier tasks of the calls that a retried workflow makes again. One that has succeeded in the
+    meantime does not run again, so its result goes to the journal now. The unfinished children for which the write has
+    a `CallCancelled` record are cancelled.
     """
     for old in repeated.values():
         if old.state is State.SUCCEEDED:
@@ -162,10 +166,11 @@ def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | No
 
 
 def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
-    """Return the ignored children that are unfinished, or whose failure was left to the workflow.
+    """Return the tasks in `command.ignored` that `_mark_ignored` must update.
 
-    A child is ignored if its workflow has returned or restarted without reading its outcome. A failure that was left to
-    the workflow to handle must then be shown to operators.
+    A child is ignored if its workflow has returned or restarted without reading its outcome. The failure of a child is
+    normally not shown to operators, because its workflow handles it. That is no longer true for an ignored child, so
+    the result has those that have failed in this way, and the unfinished ones, which may still fail.
     """
     if command.ignored and (command.effects or (command.tasks or NO_TASKS).tasks):
         raise Rejection("malformed.ignored", field="ignored")
@@ -194,7 +199,12 @@ def _mark_ignored(store: Store, child: Task) -> None:
 def _plan_tasks(
     store: Store, stage: StageTasks, repeated: dict[TaskId, Task], is_only_child: bool
 ) -> submit.SubmissionPlan:
-    """Validate the tasks of a write. A repeated call that has succeeded does not run again, but is a dependency."""
+    """Validate the tasks that a write submits, and return the plan for creating them.
+
+    `repeated` has the earlier tasks of the calls that a retried workflow makes again. Those that have not succeeded run
+    again under their old IDs. Those that have succeeded are left out, but their results are supplied as ended
+    dependencies, because other tasks of the write may depend on them.
+    """
     succeeded = {call: old for call, old in repeated.items() if old.state is State.SUCCEEDED}
     found = [FinishedDependency(old.id, old.state, old.result, old.producer) for old in succeeded.values()]
     tasks = tuple([new for new in stage.tasks if new.id not in succeeded])

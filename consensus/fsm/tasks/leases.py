@@ -86,11 +86,15 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
 
 
 def _end_stopping_attempt(store: Store, attempt: StoppingAttempt) -> None:
-    """Delete a stopping attempt, release what it has held, and deliver the outcome that was withheld for it."""
+    """Delete a stopping attempt, release what it has held, and deliver the outcome that was withheld for it.
+
+    If the task is a workflow's child and has ended, the workflow has not received its outcome yet, because the handler
+    might still have had effects. `attempt.call` then has the workflow's ID and that outcome.
+    """
     store.stopping.drop(attempt.task)
     store.throttle_index.suspect(attempt.task)  # A deadlock is not detected while one of its tasks is stopping.
     store.leases.orphan(attempt_owner_id(attempt.task, attempt.fence))  # Housekeeping releases its locks.
-    if attempt.call is not None:  # The task's workflow may learn the outcome only now that the handler has stopped.
+    if attempt.call is not None:
         end_call(store, *attempt.call)
 
 
@@ -98,6 +102,9 @@ def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bo
     """Recover the attempts of a peer whose session ended unexpectedly.
 
     Return whether the peer probably failed together with another peer.
+
+    If it did, the `lost` tasks are not blamed. Otherwise, each is blamed for one more peer failure, which can put it on
+    hold.
     """
     if _correlate_with_earlier_losses(store, session.peer):
         for task in lost:
@@ -143,7 +150,11 @@ def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
 
 
 def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
-    """Note that it is now known whether `peer` has survived a failure. Forget the failure if it was the last."""
+    """Remove `peer` from the peers that may have failed together with the peer of `loss`.
+
+    `peer` has either shown activity or failed itself. Once no peer is left, the blame cannot change any more, and the
+    record of the loss is deleted.
+    """
     store.peer_failures.losses.touch(loss.peer)
     loss.awaited.remove(peer)
     if not loss.awaited:
@@ -171,7 +182,11 @@ MAX_REPLACED_TYPES = 16
 
 
 def open_session(store: Store, command: OpenSession) -> None:
-    """Open a peer's session, or update it if the same process has sent the command."""
+    """Open a peer's session, or update it if the same process has sent the command.
+
+    A session of an earlier process of the same peer is replaced, and its running attempts count as lost. The command
+    also publishes the peer's build, handlers and schedules.
+    """
     session = store.sessions.records.get(command.peer)
     _check_session(store, command, session)
     store.output.changed_peers.append(command.peer)

@@ -84,7 +84,11 @@ def _find_failed(store: Store, command: RetryTask) -> Task:
 
 
 def _check_stopped(store: Store, task: Task, choice: RetryFrom | None) -> None:
-    """Reject the retry of a workflow while the calls that it has cancelled could still change its effect."""
+    """Reject the retry of a workflow while work from its failed run could still interfere with it.
+
+    A workflow that starts again must wait until all of its abandoned children and its own handler have stopped. One
+    that continues must wait only for the abandoned child workflows that the retry would repeat.
+    """
     runtime = task.runtime or EMPTY_RUNTIME
     abandoned = store.workflows.abandoned.records.get(task.id)
     if choice == "start" and runtime.has_journal:
@@ -123,7 +127,11 @@ def _list_ended_since(store: Store, index: int, key: UniqueKey) -> list[int]:
 
 
 def _check_key_holders(store: Store, task: Task) -> None:
-    """Reject a retry that would wait for its unique key forever, because a task with that key would wait for it."""
+    """Reject a retry that would deadlock over its unique key.
+
+    The retry has to wait until the tasks that now have the key have ended. If one of them depends on the retried task,
+    directly or indirectly, each would wait for the other.
+    """
     key = unique_key_of(task)
     holders = None if key is None else store.unique_keys.holders.get(key)
     if not holders:

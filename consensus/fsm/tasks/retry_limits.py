@@ -57,7 +57,11 @@ def timeout_for_retry(store: Store, task: Task) -> int:
 
 
 def options_for_retry(store: Store, task: Task, call: NewTask | None = None) -> TaskOptions | None:
-    """Return a task's options with the current declared ones and throttle. `call` is a workflow's repeated request."""
+    """Return the options with which an ended task runs again.
+
+    For a manual retry, the `_DECLARED_FIELDS` come from the handler's current declaration, except those that the
+    submission had chosen. If a retried workflow repeats the task, `call` is its new request, and they come from there.
+    """
     old = task.options or DEFAULT_OPTIONS
     if call is not None:  # The workflow's code has just made the request, so all its options are current.
         changes = {name: getattr(call.options or DEFAULT_OPTIONS, name) for name in _DECLARED_FIELDS}
@@ -75,10 +79,15 @@ def _list_own_options(task: Task) -> OwnOptions:
 
 
 def _find_current_throttle(store: Store, task: Task) -> Throttle | None:
-    """Return a task's throttle with the limits that apply now, because its old ones would replace those."""
+    """Return the throttle for the retry of a task, with the limits that apply now.
+
+    The limits of a task's throttle become those of all tasks that share its key, so a retry must not bring back old
+    ones. They come from the handler's declaration, or else from the throttle's current state. The task keeps its own
+    only if neither exists.
+    """
     throttle = (task.options or DEFAULT_OPTIONS).throttle
     if throttle is None:
-        return None  # Its claim adopts one that was declared later.
+        return None  # If the handler has declared a throttle since, the task gets it when it is claimed.
     if (declared := _find_declared_options(store, task).throttle) is not None:
         return declared
     state = store.throttles.records.get((task.namespace, throttle.key))

@@ -188,9 +188,11 @@ def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int
 
 
 def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int = MAX_MS) -> None:
-    """Set the next occurrence, and record in `starts_ms` the time up to which the occurrences are done.
+    """Set the next occurrence of a schedule, where 0 means that the leader has yet to compute it.
 
-    If `next_ms` is 0, the leader must compute it. The occurrences up to `last_ms`, or else up to now, are then done.
+    This also sets `starts_ms`, the time after which the leader searches whenever it has to compute the next occurrence.
+    That is just before `next_ms` or, if that is 0, `last_ms`, the last occurrence that was handled. It is never later
+    than now.
     """
     schedule.next_ms = next_ms
     done_ms = next_ms - 1 if next_ms else last_ms
@@ -262,7 +264,11 @@ def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: Queued
 
 
 def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> None:
-    """Cancel the earlier runs, and let an occurrence follow them in place of those that are queued."""
+    """Apply the overlap policy `replace`: cancel the earlier runs, and queue an occurrence to follow them.
+
+    The occurrences that were already queued count as skipped. The new one starts at once if the earlier runs have left
+    nothing running, and otherwise housekeeping starts it when they have stopped.
+    """
     _plan_task(store, schedule, occurrence)  # An occurrence whose task would be rejected must cancel nothing.
     for task in live_tasks(store, schedule):
         # A manual retry that still waits for its turn is not a run yet.
@@ -389,9 +395,10 @@ def declare_withheld(store: Store) -> None:
 
 
 def expire(store: Store, command: ExpireDeclarations) -> None:
-    """Drop those declarations of an offline peer that no longer count.
+    """Drop the declarations of an offline peer that `ScheduleRecord.can_expire` allows to be dropped.
 
-    The command is ignored if the peer has returned since it was proposed.
+    Those are all of them if the peer has left the cluster, and otherwise the outdated ones of schedules that are not
+    paused. The command is ignored if the peer has returned since it was proposed.
     """
     if command.peer not in store.sessions.records:
         for schedule in _declared_by(store, command.peer):
@@ -404,9 +411,10 @@ def _declared_by(store: Store, peer: str) -> list[ScheduleRecord]:
 
 
 def _withdraw(store: Store, schedule: ScheduleRecord, peer: str) -> None:
-    """Remove a peer's declaration. Peers that are offline miss this deploy, so their declarations become outdated.
+    """Remove the declaration of a peer whose new code no longer has the schedule.
 
-    An outdated declaration never takes effect.
+    The declarations of peers that are offline are marked as outdated, because those peers have missed this deploy. An
+    outdated declaration never takes effect, so their old definition cannot replace the current one.
     """
     sources = [
         source if source.peer in store.sessions.records else replace(source, outdated=True)
@@ -417,7 +425,12 @@ def _withdraw(store: Store, schedule: ScheduleRecord, peer: str) -> None:
 
 
 def _put_source(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
-    """Record a peer's definition of a schedule. Its revision decides whether it is the one in effect."""
+    """Record a peer's definition of a schedule. Its revision decides whether it is the one in effect.
+
+    The definition with the highest revision wins. For example, peers A and B both declare X with revision 1. When A is
+    deployed with Y, that gets revision 2 and takes effect. If B restarts with X, it keeps revision 1. If B is deployed
+    with Y, it shares revision 2. If A is then rolled back to X, that gets revision 3.
+    """
     old = schedule.source_of(peer)
     others = [source for source in schedule.sources if source is not old]
     if old is not None and _is_same(old.spec, spec):

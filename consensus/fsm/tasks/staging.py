@@ -85,7 +85,8 @@ def settle_next(store: Store, record: StagingRecord) -> None:
     if record.state == "committed" and staged.original is None:
         actual = _create(store, record, task)
         if actual != task.id and task.id in store.staging.index.needed:
-            # The task is a duplicate. Its record moves behind the staged tasks that depend on it, to redirect them.
+            # The task is a duplicate of `actual`, and other staged tasks depend on its ID. Its record is therefore
+            # moved to the end of the order, so that `_create` can still read `original` when it creates them.
             last_position = staged.position + record.next_position
             store.staging.tasks.put(replace(staged, position=last_position, original=actual))
             return

@@ -239,9 +239,13 @@ def _plan_by_unique_key(
 def _find_original(
     store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId | None, ending: TaskId
 ) -> TaskId | None:
-    """Return the task that takes a submission's signal or stands in for it, or None if a new task is needed.
+    """Return the existing task that a submission is merged into, or None if the submission needs a new task.
 
-    `existing` is the latest task with the submission's unique key. The signal or the debouncing is added to the plan.
+    `existing` is the latest task with the same unique key, if any. There are three cases:
+    - A signal with start goes to a workflow that can still read it, or else to the new task. The signal is added to the
+      plan in either case.
+    - A debounced submission replaces the contents of `existing` if that is debounced too and has not started.
+    - Any other submission is a duplicate of `existing`.
     """
     if task.signal is not None:
         receiver = find_receiver(store, task, ending)
@@ -433,11 +437,15 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
 
 
 def _link_to_unique_key(store: Store, task: Task) -> None:
-    """Place a new task behind the tasks that have its unique key."""
+    """Record how a new task relates to the unfinished tasks that have its unique key, if there are any.
+
+    This does not add the dependency on the previous task, which is already in the plan (see `_plan_by_unique_key`).
+    """
     if (key := unique_key_of(task)) is None or (latest := _holder_of(store, key)) is None:
         return
     holder = store.tasks.records[latest]
-    # If the debounced holder fails, its retry must not run outdated arguments after this task.
+    # Note in a debounced holder that it has a successor. If the holder fails, its manual retry is then rejected,
+    # because it would run outdated arguments after this task.
     if holder.options is not None and holder.options.debounce_ms:
         store.tasks.touch(latest)
         runtime_of(holder).successor_seq = task.seq
@@ -459,6 +467,7 @@ def start_next_runs(store: Store) -> None:
     A workflow that ends without reading its signals passes them to a *next run*, whose task is created here.
     """
     while store.next_runs:
+        # `dropped_by` is the ID of the previous run if that was itself started for these signals, and otherwise empty.
         run, types_digest, dropped_by = store.next_runs.pop(0)
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
         # A holder of the unique key that could read the signals would have received them. Any holder that is left is
@@ -662,7 +671,11 @@ def find_ended(store: Store, command: RetryTask) -> Task:
 
 
 def is_plausible(store: Store, task: Task) -> bool:
-    """Return whether the record of an ended task in a command could have come from this cluster."""
+    """Return whether the record of an ended task in a command could have come from this cluster.
+
+    Its sequence number and fencing token must have been issued already, and no unfinished task may have that sequence
+    number. This keeps a corrupt record, or one from another cluster, from breaking the indexes.
+    """
     has_issued_numbers = 0 < task.seq <= store.now.seq and task.attempt <= task.fence <= store.now.fence
     is_seq_in_use = store.tasks.records.seqs.get(task.seq) is not None
     return has_issued_numbers and not is_seq_in_use and task.event_count < MAX_EVENT_COUNT
@@ -672,6 +685,8 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> No
     """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome.
 
     If the task is a workflow, the operator's `choice` says whether it continues or starts again.
+
+    The task is in no table afterwards. The caller must give it a state and add it to the unfinished tasks.
     """
     if task.id in store.history.tombstones.records:
         retract_notifications(store, store.history.tombstones.drop(task.id))
@@ -697,7 +712,11 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> No
 
 
 def is_replaceable(task: Task | NewTask) -> bool:
-    """Return whether a task is debounced and still waits for its first attempt."""
+    """Return whether a task is debounced, and a later submission may still replace its contents.
+
+    It may until the task starts its first attempt, is held, or fails without an attempt and moves on to its failure
+    handler. For a `NewTask`, the result only says whether it is debounced.
+    """
     if task.options is None or not task.options.debounce_ms:
         return False
     if isinstance(task, NewTask):
