@@ -183,8 +183,8 @@ class ChildHandle(_HandleInBody):
         try:
             yield from self._workflow.until(self._call).__await__()
         except asyncio.CancelledError:
-            # As with an asyncio task, cancelling the wait cancels the call. The exception is a function that has
-            # returned, whose children run on.
+            # As with an asyncio task, cancelling the wait cancels the call. That does not apply if the branch is
+            # cancelled only because the function has returned. Its children then keep running, which `spare` decides.
             branch = self._workflow.branch
             if self._workflow.is_active and (branch is None or not branch.spare(self._call)):
                 self.cancel()
@@ -285,7 +285,14 @@ class Body:
         return {kind: stream.read_mark() for kind, stream in self._streams.items()}
 
     def check_reads(self) -> None:
-        """Raise `DivergenceError` if the code has shifted its random values, or missed a new attribute of an error."""
+        """Raise `DivergenceError` if changed code has read something that differs from what earlier attempts saw.
+
+        There are two cases. The code has drawn more or fewer random values than before, so it gets other values from
+        now on. Or it has read an attribute that a deploy has added to the class of an error, and that the recorded
+        error lacks.
+
+        If no earlier attempt has recorded how far a random generator had advanced at this moment, that is recorded now.
+        """
         for stream in self._streams.values():
             stream.check()
         while self._new_attribute_reads:
@@ -353,9 +360,11 @@ class Body:
     # --- Waiting ---
 
     def advance(self, *, is_blocking: bool = False) -> Wait | None:
-        """Deliver the next event and return None, or return how long to wait before the next try.
+        """Let the driver work until there is an event for the function, deliver that event, and return None.
 
-        With `is_blocking`, the function is in a synchronous call, so it waits on its thread instead.
+        If the driver has to wait first, return that `Wait`, after which the caller must call this method again. With
+        `is_blocking`, the function is in a synchronous call and cannot yield, so this method waits on its thread
+        instead.
         """
         self.check_active()
         self._polls.clear()  # The function really waits, so its earlier polls were no busy wait.
@@ -440,7 +449,9 @@ class Body:
     def _keep_first_wording(self, call: Call, error: TaskError) -> TaskError:
         """Return an error in the words in which the workflow first saw it, even if this release has other words.
 
-        Only an error that the cluster stores as a code can change its words. The first call records them.
+        The cluster stores an error that it detects itself, such as a total timeout, as a code, and each release turns
+        the code into text. The body may pass that text to a call, so the first read records it in the journal. Any
+        other error is stored with its text, and needs no record.
         """
         assert call.outcome is not None
         name = str(call.position - 1)  # This is the position of the `Ended` entry.
@@ -478,11 +489,12 @@ class Body:
             raise Cancelled if self.loop is None else asyncio.CancelledError
 
     def restart(self, arguments: bytes) -> NoReturn:
-        """End the function for a restart, or raise a cancellation that the previous run has passed on.
+        """Raise `RestartRequested`, or raise the cancellation instead if one has been pending since an earlier run.
 
-        A cancellation is delivered only at a wait, so a function that always restarts without waiting would never see
-        it. A run that has read a signal may still restart, because further signals may precede the cancellation, but
-        only up to `MAX_CANCELLED_RESTARTS` times.
+        A restart carries a pending cancellation over to the new journal, where it is delivered only at a wait. A
+        function that always restarts without waiting would never see it, so this method waits for it and raises it. A
+        run that has read a signal may still restart, because more signals that were sent before the cancellation may be
+        waiting. That is allowed only up to `MAX_CANCELLED_RESTARTS` times.
         """
         request = self.replay.early_cancellation
         has_read_signals = bool(self.replay.messages.read_counts)
@@ -612,7 +624,12 @@ class Body:
         return start
 
     def _identify_arguments(self, data: Any, converter: Converter | None) -> CallArguments:
-        """Return what a call is matched by. An encoder of the application may encrypt, so its first output is used."""
+        """Return the arguments in the form in which they are compared with those of recorded calls.
+
+        An encoder of the application may give another output for the same value each time, for example if it encrypts.
+        Such an argument is replaced by the encoding that the journal has for its value, which is recorded now if it is
+        new.
+        """
         if converter is not None and converter.compare_arguments and converter.codecs.custom:
             with self.outside_body():
                 data = self.values.encodings.stabilize(converter, data)
@@ -621,9 +638,11 @@ class Body:
     def _request(
         self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
     ) -> Call:
-        """Request a call, and add it to the open sagas for a retry.
+        """Request a call, and register it with the open sagas and the running branch.
 
-        Unless it is detached, the running branch tracks it too, and a saga that fails cancels it.
+        A saga has two lists. `block` has every call, so that a retry which runs the saga again can discard them.
+        `started` has only what the saga cancels if it fails, which excludes detached tasks and compensations. The
+        branch tracks the call because an ending must not cancel the calls of a cleanup.
         """
         self.check_active()
         # A branch whose cancellation has waited for its cleanup must not start new work, but may still compensate.
@@ -657,7 +676,11 @@ class Body:
         return error is not None
 
     def describe_failure(self, exception: BaseException | None) -> Raised:
-        """Describe for the journal how the function has ended, and what a retry does with each call."""
+        """Return the `Raised` entry for a function that has failed, which says what a retry does with each call.
+
+        `exception` is None if the workflow was cancelled, or if it fails without an exception, for example because its
+        result is too large. The steps and timers that the journal does not have yet are removed from the write buffer.
+        """
         chain = [] if exception is None else list(_walk_errors(exception, set()))
         causes = [cause for error in chain for cause in _find_causes(error, self.replay.timers.last_expired)]
         handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
@@ -713,10 +736,12 @@ class Body:
         self._last_coroutine = None
 
     def on_unawaited(self, coroutine: Any, *, is_statement: bool) -> None:
-        """Note a coroutine that was freed without being awaited or closed.
+        """Note a coroutine that Python has freed without an `await`, so that `check_awaited` raises an error.
 
-        It counts only if it is the latest call, or if a statement has just discarded it. Any other one may be a spare
-        that a `break` has dropped, or the garbage collector may have found it at a time that no replay repeats.
+        A missing `await` is assumed in two cases: the coroutine is that of the latest call, or `is_statement` says that
+        a statement such as `asyncio.sleep(1)` has just discarded it. Any other coroutine is ignored. The code may have
+        left it unused on purpose, as when a `break` leaves a loop over a list of coroutines, or the garbage collector
+        may have found it at a time that no replay repeats.
         """
         if self._last_coroutine is not None and self._last_coroutine[0] == id(coroutine):
             self._unawaited_call = self._last_coroutine[1]
@@ -980,7 +1005,8 @@ class Body:
             # `end` cancels the branches and their calls later, once the loop is idle. The generator is lazy, so that it
             # includes the calls that are requested until then.
             yield self.loop.branches.end(saga.started, (each for each in saga.started if isinstance(each, Call)))
-        # `end` spares the calls of a cleanup, and a synchronous body has no loop at all.
+        # Cancel the calls that are still running. In an async body, these are the ones that `end` has left alone, such
+        # as those of a cleanup. A synchronous body has no branches, so none of its calls has been cancelled yet.
         calls = [each for each in saga.started if isinstance(each, Call)]
         for call in calls:
             self.replay.calls.cancel(call)
@@ -989,7 +1015,11 @@ class Body:
         yield from calls
 
     def _compensate(self, saga: OpenSaga, call: Call, raised: BaseException) -> Iterator[Trigger]:
-        """Wait for one compensation. If it fails, wait for an operator, who has it repeated or skipped."""
+        """Wait for one compensation. If it fails, wait for an operator, who has it repeated or skipped.
+
+        The caller waits for each trigger that is yielded. `raised` is the exception that has ended the saga. A problem
+        in `report.interventions` makes the driver hold the workflow, and the operator's release fires `replay.release`.
+        """
         saga.block.add(call)
         saga.block.compensations.insert(0, call)  # They run in reverse, but are listed in the order of registration.
         # If a deploy has made the saga fail, this new call diverges from the journal. Its cause then explains why.
@@ -1002,7 +1032,8 @@ class Body:
             error = call.outcome.error
             cause = "was cancelled" if error is None else f"failed with {error.type}: {error.text}"
             problem = f"the compensation {describe_call(call.record)} {cause}"
-            # Parallel sagas can have several failed compensations. An operator sees only the first, and skips only it.
+            # Parallel sagas can have several failed compensations, and one release wakes all of them. The operator sees
+            # only the first, so a request to skip applies only to that one, and the others are repeated.
             is_shown = not interventions
             interventions.append(problem)
             release = self.replay.release
@@ -1011,6 +1042,7 @@ class Body:
             if is_shown and self.replay.is_skip(release):
                 return
             call = self.replay.calls.repeat(call)
+            # `exit_saga` has already removed this saga from `SAGAS`, which now has only the enclosing ones.
             for each in (*SAGAS.get(), saga):
                 each.block.add(call)
             yield call
@@ -1044,11 +1076,15 @@ def find_restart(error: BaseException) -> RestartRequested | None:
 
 
 def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException]:
-    """Yield an exception and those that have led to it. The chain is not followed beyond the error of a call."""
+    """Yield an exception, the members of a group, and their causes or contexts, recursively.
+
+    The walk stops at the error of a call. If `fallback()` fails in the `except` block for `primary()`, Python chains
+    the two errors, but only the fallback has failed the workflow. `seen` has the IDs of the visited exceptions.
+    """
     seen.add(id(error))
     yield error
     if _find_causes(error, None):
-        return  # If this call was a fallback, the context is the earlier error, which the code has already handled.
+        return
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     for cause in (*members, error.__cause__ or error.__context__):
         if cause is not None and id(cause) not in seen:
@@ -1056,7 +1092,11 @@ def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException
 
 
 def _find_causes(error: BaseException, expired: TaskId | None) -> list[TaskId]:
-    """Return the call that has raised an exception, if any. A timeout results from the `expired` timer."""
+    """Return a list with the ID of the call whose error this exception is, or an empty list if the body has raised it.
+
+    A `TimeoutError` that is not the error of a call does not name its timer. It is attributed to `expired`, the timer
+    that has fired last, if there is one.
+    """
     origin = error if isinstance(error, TaskCancelledError) else find_origin(error)
     if origin is not None:
         return [TaskId(origin.task)]

@@ -30,42 +30,67 @@ DEADLOCKS_MAX = 100
 
 
 class Branch(asyncio.Task[Any]):
-    """An asyncio task that knows whether it is cleaning up. It hashes by its number, which every replay agrees on."""
+    """An asyncio task that knows whether it is cleaning up. It hashes by its number, which every replay agrees on.
+
+    A branch can be cancelled by the application, for example through `task.cancel()` or a timeout, or by an ending. The
+    second kind is a *stop*, and has these stages:
+
+    1. The ending sets `is_stop_due`. If the branch is cleaning up after another cancellation, the ending waits.
+    2. `stop` sets `is_stopped` and cancels the branch's wait.
+    3. The `CancelledError` travels up the branch's stack. If the function has returned, `spare` keeps the child that
+       the branch was awaiting from being cancelled.
+    4. The branch waits again or starts something, which calls `observe`. That ends stage 3, and goes back to stage 1 if
+       asyncio has dropped the error before the application's code received it.
+
+    The application may still cancel a stopped branch. `cancel_spared` then cancels the spared children after all.
+    """
 
     def __init__(self, branches: "Branches", number: int, *args: Any, **kwargs: Any) -> None:
         self.number = number
         self.ended = Trigger()
         """Fires with the number of entries that had been delivered when the branch ended."""
         self.rank = 0
-        """How many branches had ended before this one."""
+        """How many branches had ended before this one. It is valid once `ended` has fired."""
         creator = branches.current
         self.origin: Origin = Origin(None if creator is None else creator.origin, branches.replay.calls.request_count)
         self.is_stop_due = False
-        """Whether an ending will cancel the branch as soon as its cleanup is over."""
+        """Whether an ending wants to cancel the branch, which it does as soon as the branch is not cleaning up.
+
+        It stays true after the branch has been stopped.
+        """
         self.is_stopped = False
-        """Whether an ending has cancelled the branch. All that it does from then on is cleanup."""
+        """Whether an ending has cancelled the branch. All that it does from then on is cleanup.
+
+        It becomes false again only if asyncio drops that cancellation, so that the ending has to repeat it.
+        """
         self.cleanup: list[Branch | Call] = []
-        """What the current cleanup has started. For a branch that a cleanup has started, this is everything."""
+        """The branches and calls that this branch has started during its current cleanup. No ending cancels them.
+
+        The list is emptied when the cleanup is over. If the cleanup of another branch has started this one, all of its
+        work counts as cleanup, so the list has every branch and call that it starts, and is never emptied.
+        """
         self.group_owner: Branch | None = None
-        """The branch that has added this one to a `TaskGroup`."""
+        """The branch that has added this one to a `TaskGroup`, or None if it is in no group."""
         self._branches = branches
         self._is_part_of_cleanup = False
-        """Whether the cleanup of another branch has started this one, directly or not."""
+        """Whether the cleanup of another branch has started this one, directly or not. It is set once, at the start."""
         self._handled_cancellations = 0
-        """How many of the requests that `cancelling` counts the branch has finished handling."""
+        """The value of `cancelling()` when the last cleanup was over. A higher value means that a new one has begun."""
         self._is_just_stopped = False
-        """Whether the branch has not waited again since an ending cancelled it."""
+        """True from `stop` until the next `observe`. A wait that is cancelled meanwhile is cancelled by the stop."""
         self._cancel_error: BaseException | None = None
-        """The latest cancellation of a wait, until the branch has finished handling it."""
+        """The latest `CancelledError` of any origin that has interrupted a wait, until its cleanup is over."""
         self._stop_error: BaseException | None = None
-        """The cancellation by an ending, until the application's code has received it."""
+        """The `CancelledError` of a stop, until `observe` finds that the code has received it or asyncio dropped it."""
         self._spares_children = False
-        """Whether the cancellation that the branch is receiving leaves the children that it awaits running."""
+        """Whether the stop leaves the awaited children running. Like `_is_just_stopped`, it ends at `observe`."""
         self._spared_children: list[Call] = []
+        """The children that the stop has left running. They are kept for `cancel_spared`."""
         self._passed_stop_to: list[Branch] = []
-        """The branches to which this one has passed on its cancellation by an ending."""
+        """The branches that this one has tried to cancel since it was stopped. `cancel_spared` continues with them."""
         self._is_cancelled_by_application = False
-        """Whether the application has cancelled the branch too, after the ending."""
+        """Whether `cancel_spared` has been applied to the stopped branch. From then on, it spares no child."""
+        # This comes last because asyncio adds the new task to a set, and the hash needs `number`.
         super().__init__(*args, **kwargs)
 
     def __hash__(self) -> int:
@@ -80,9 +105,10 @@ class Branch(asyncio.Task[Any]):
         return self.is_stopped or self.cancelling() > self._handled_cancellations
 
     def observe(self) -> None:
-        """Decide whether the running branch is still cleaning up, when it is about to wait or to start something.
+        """Update the cancellation state of the running branch, which is about to wait or to start something.
 
-        That depends on the exception that it is handling, which is visible only while the branch runs.
+        asyncio does not report that a task has caught a cancellation and gone on. The only evidence is whether the
+        branch is still handling a `CancelledError`, and `sys.exception()` shows that only while the branch itself runs.
         """
         # These two apply only while a stop travels up the branch's stack, which is over by now.
         self._is_just_stopped = False
@@ -120,7 +146,12 @@ class Branch(asyncio.Task[Any]):
             self._stop_error = error
 
     def _check_stop_error(self, error: BaseException) -> None:
-        """Repeat a cancellation that asyncio has dropped, as a `TaskGroup` does if one of its tasks has failed."""
+        """Find out what has become of the `CancelledError` of a stop, and make the stop due again if it was lost.
+
+        There are three cases. If the application's code has caught the error, the stop has arrived. If asyncio has
+        caught it and may still raise it, the next `observe` checks again. Otherwise, asyncio has dropped it, as a
+        `TaskGroup` does if one of its tasks has failed, and the branch would run on as if it had never been stopped.
+        """
         assert error.__traceback__ is not None
         catcher = error.__traceback__.tb_frame  # A traceback starts at the frame that has caught the exception.
         if not _is_in_asyncio(catcher):  # The application has received it.
@@ -131,7 +162,10 @@ class Branch(asyncio.Task[Any]):
             self.is_stop_due = True
 
     def spare(self, call: Call) -> bool:
-        """Return whether a call runs on although this branch's wait for it was cancelled."""
+        """Return whether a call runs on although this branch's wait for it was cancelled, and remember it if so.
+
+        That applies only to a child task, and only if the branch is being stopped because the function has returned.
+        """
         is_spared = self._spares_children and not self._is_cancelled_by_application and call.record.kind == "task"
         if is_spared:
             self._spared_children.append(call)
@@ -151,23 +185,27 @@ class Branch(asyncio.Task[Any]):
             branch.cancel_spared()
 
     def cancel(self, msg: Any = None) -> bool:
-        """Cancel the branch, unless the request only passes on a cancellation by an ending that has dealt with it.
+        """Cancel the branch, unless the request is only a copy of a stop that an ending has sent to another branch.
 
-        asyncio passes a cancellation on through `await`, `gather` and `TaskGroup`. Such a second cancellation would
-        interrupt the cleanup of this branch.
+        If branch A awaits branch B, directly or through `gather` or a `TaskGroup`, asyncio passes a cancellation of A
+        on to B. An ending that stops both would thus cancel B twice, and the second cancellation would interrupt B's
+        cleanup. The branches for which the ending is responsible are therefore in `Branches.guarded`, and ignore such a
+        copy.
         """
+        # An ending runs outside any branch. During its `stop` of A, the request counts as coming from A.
         caller = self._branches.stopping or self._branches.current
         if caller is None:  # This is a callback, such as that of a timeout in the branch's cleanup.
             return super().cancel(msg)
         if not caller.is_stopped:  # The application itself wants this branch to end.
             self.cancel_spared()
             return super().cancel(msg)
-        # The caller is a stopped branch. If the application cancels it too, that must reach this branch's children.
+        # The caller is a stopped branch. If the application cancels the caller too, now or later, the children that
+        # this branch has spared must be cancelled as well.
         caller._passed_stop_to.append(self)
         if caller._is_cancelled_by_application:
             self.cancel_spared()
-        # The ending stops a guarded branch itself. If this returns False, asyncio delays the cancellation of a branch
-        # that awaits this one until this one has ended.
+        # A guarded branch ignores the request, because the ending stops it directly. On the result False, asyncio
+        # delays the cancellation of a branch that awaits this one until this one has ended.
         return self not in self._branches.guarded and super().cancel(msg)
 
     def add_done_callback(self, fn: Any, /, **options: Any) -> None:
@@ -198,6 +236,7 @@ class _Ending:
     """The branch that waits for the ending, and is not cancelled by it."""
     ended: Trigger = field(default_factory=Trigger)
     deadlocks: int = 0
+    """How often the ending has cancelled the cleanups of its branches, because nothing could wake them."""
 
     def list_branches(self) -> list[Branch]:
         return [each for each in self.scope if isinstance(each, Branch) and not each.done() and each is not self.owner]
@@ -231,7 +270,11 @@ class Branches:
         return branch
 
     def raise_if_stop_due(self) -> None:
-        """Raise the cancellation that has waited for the cleanup of the running branch, if that cleanup is over."""
+        """Raise `CancelledError` in the running branch if an ending has waited for its cleanup, and that is now over.
+
+        The ending itself acts only when the loop is idle. Until then, the branch could start new work, such as a
+        synchronous step, so this method stops it before it requests a call.
+        """
         branch = self.observe()
         if branch is not None and branch.is_stop_due and not branch.is_cleaning_up:
             branch.is_stopped = True
@@ -250,6 +293,9 @@ class Branches:
         """Start to end the branches in `scope`. Return a trigger that fires when they have ended.
 
         The `calls` are cancelled together with the branches. If no branch is left, the caller must cancel them.
+
+        With `spares_children`, the child tasks that the branches await keep running. The calling branch is never
+        cancelled. Nothing happens until the loop calls `advance`.
         """
         ending = _Ending(scope, calls, spares_children, self.current)
         self._endings.append(ending)
@@ -281,7 +327,11 @@ class Branches:
         return True
 
     def _advance_ending(self, ending: _Ending) -> bool:
-        """Complete an ending, or cancel its branches that are not cleaning up. Return whether anything was done."""
+        """Complete an ending that has no branch left, or else stop those of its branches that are not cleaning up.
+
+        The others are marked with `is_stop_due`, and a later call stops them. The branches and calls that a cleanup in
+        progress has started are left alone. Return whether the ending has completed or has stopped a branch.
+        """
         branches = ending.list_branches()
         # Branches that have survived this many cancellations of their cleanup are abandoned.
         if not branches or ending.deadlocks >= DEADLOCKS_MAX:
@@ -307,13 +357,14 @@ class Branches:
             return
         self.guarded.update(guarded)
         # If the owner of a `TaskGroup` is cleaning up, it will leave the group with an exception, which would cancel
-        # the members and their children. These children are therefore not spared.
-        unwanted = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
+        # the members and their children. The children of these members are therefore not spared. The members are found
+        # before the loop below, after which every stopped owner would count as cleaning up.
+        unspared = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
         for branch in targets:
             self.stopping = branch
             branch.stop(spares_children=spares_children)
         self.stopping = None
-        for branch in unwanted:
+        for branch in unspared:
             branch.cancel_spared()
 
 
@@ -322,13 +373,15 @@ def _is_in_asyncio(frame: FrameType) -> bool:
 
 
 def _is_kept_by_asyncio(error: BaseException | None) -> bool:
-    """Return whether asyncio has caught a cancellation that still has consequences.
+    """Return whether asyncio itself has caught a `CancelledError`, and the branch is not done with it yet.
 
-    A `TaskGroup` keeps it until its tasks have ended. If one of them fails, the group raises that error instead.
+    A `TaskGroup` catches the cancellation of its owner and waits for its tasks. It then raises the cancellation again
+    or, if one of the tasks has failed, raises that error in its place. The branch counts as cleaning up both during
+    that wait and while it handles the replacement, although `sys.exception()` may show no `CancelledError`.
     """
     if error is None or error.__traceback__ is None:
         return False
-    catcher = error.__traceback__.tb_frame
+    catcher = error.__traceback__.tb_frame  # A traceback starts at the frame that has caught the exception.
     if not _is_in_asyncio(catcher):
         return False
     # Either the code is handling the error that has replaced it, or the frame that has caught it is still running.

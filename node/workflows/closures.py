@@ -35,7 +35,11 @@ class Variable(NamedTuple):
 
 
 def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> list[Variable]:
-    """List the variables of the workflow function, or of the functions that are calling, which a step can assign."""
+    """List the variables of the body that a step can assign with `nonlocal`.
+
+    A variable belongs to the body if it is a local variable of the workflow function, or of a function of the body that
+    is on the stack now. The step can assign it in its own code, or through another local function in its closure.
+    """
     step = inspect.unwrap(step)
     workflow = inspect.unwrap(workflow)
     if not getattr(step, "__closure__", None):
@@ -62,7 +66,11 @@ def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> li
 
 
 def _find_captured(scope: CodeType, code: CodeType, names: Collection[str]) -> Iterator[str]:
-    """Yield those of the variables `names` of a scope that the nested function `code` has in its closure."""
+    """Yield those of the variables `names` of the function `scope` that the function `code` has in its closure.
+
+    Nothing is yielded unless `code` is nested in `scope`, at any depth. The code of a nested function is one of the
+    constants of its parent, and each level keeps only the names that it captures from the level above.
+    """
     if scope is code:
         yield from names
     if not names:

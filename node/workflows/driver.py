@@ -206,7 +206,12 @@ class Driver:
         return self.steps.stop_unwanted() or self._start_work()
 
     def _start_work(self) -> Action:
-        """Do the most urgent thing for a function that has seen every entry."""
+        """Return the next action for a function that has seen every entry and is waiting.
+
+        The first of these that is possible and needed wins: submit children, write what cannot wait, write a tick for a
+        timer that is due, start an external call or steps, and wait for the running steps. If none is, suspend the
+        workflow.
+        """
         room = self._count_room()
         blocker = self._find_blocker(room)
         may_submit = blocker is None and not self.steps.must_wait(self._calls.queued_children)
@@ -229,7 +234,8 @@ class Driver:
 
     def _find_blocker(self, room: int) -> Blocker | None:
         """Return why no call may start now, or None if they may."""
-        # A child or an external call needs room for its record, whereas `room` already allows for that of a step.
+        # `room` already counts the records of steps and timers, because they are in the write buffer, so 0 is enough
+        # for them. The record of a child or an external call is not in the buffer, and needs one more place.
         needed_room = 1 if self._calls.has_queued_requests else 0
         if room < needed_room or (self._calls.queued_steps and not self.journal.page.room):
             return Blocker.JOURNAL_FULL
@@ -238,8 +244,9 @@ class Driver:
         if self.steps.running:
             is_cancelling = self._replay.cancellation.has_fired and self.steps.is_cancelled_step_running
             return Blocker.CANCELLED_STEPS if is_cancelling else None
-        # An old attempt hands over to free its worker, but only after a write, or a workflow with a long replay would
-        # never get further. After a step was withdrawn, the next attempt may find a thread on another peer.
+        # An old attempt hands over to free its worker. It must have written something first, or a workflow whose replay
+        # alone takes that long would hand over forever. An attempt also hands over if it has withdrawn a step that got
+        # no thread, because the next attempt may find one on another peer.
         is_old = self.journal.writes > 0 and self._context.elapsed_ms > HANDOVER_AFTER_MS
         return Blocker.HANDOVER if is_old or self.steps.has_withdrawn_step else None
 
@@ -253,7 +260,12 @@ class Driver:
     # --- What must be written ---
 
     def _must_write(self, blocker: Blocker | None) -> bool:
-        """Return whether something cannot wait for the next write that the attempt needs anyway."""
+        """Return whether the attempt must write now.
+
+        Buffered records and changes of the status normally wait, and travel with a later write or with the suspension.
+        A step may run for a long time, however, so what clients or the cluster need must be written before or during
+        it.
+        """
         is_full = blocker is Blocker.JOURNAL_FULL
         has_steps = bool(self._calls.queued_steps or self.steps.running)
         will_start_step = blocker is None and bool(self._calls.queued_steps)
@@ -281,8 +293,12 @@ class Driver:
     def _finish(self, final_records: Sequence[Record]) -> Action:
         """Submit the remaining children and write the remaining records. Return `Proceed` when that is done.
 
-        `final_records` is empty if the function has returned or restarted. In that case, this may set `missing_child`
-        or `has_dropped_children` instead, after which the caller fails or cancels the workflow.
+        The driver calls this again after each write. `final_records` is empty if the function has returned or
+        restarted. Two things can still overturn such an ending, and each makes this method return `Proceed` early:
+
+        - The cluster has rejected a child. This sets `missing_child`, and the caller fails the workflow.
+        - A cancellation has arrived while children were waiting for capacity. This drops them and sets
+          `has_dropped_children`. If the function has returned, the caller then cancels the workflow.
         """
         self._replay.finish("")  # Skip the entries that have arrived since the function ended.
         # Children that wait for capacity would otherwise hide a cancellation, and the total timeout, indefinitely.
@@ -301,9 +317,11 @@ class Driver:
         return self._write_final_records(final_records)
 
     def _write_final_records(self, final_records: Sequence[Record]) -> Action:
-        """Write the buffer and then `final_records`, or return `Proceed` if the outcome of the attempt is enough.
+        """Return the next write for a function that has ended, or `Proceed` if no separate write is needed.
 
-        The driver calls this again after each write. Records that can be committed with the result go to `final_write`.
+        The buffer is written first, which may take several calls of this method, and `final_records` go with the last
+        write. If the function has returned and only a few kinds of records remain, they are put into `final_write`
+        instead, which the cluster commits together with the result.
         """
         buffered = self._write_buffer.records
         needed_room = sum([not isinstance(record, Observed) for record in buffered])  # `Observed` needs no room.
@@ -314,7 +332,8 @@ class Driver:
                 return action
             if not self._has_unreported_changes():
                 return Proceed()
-        self._has_sent_final_records = self.journal.can_write_all  # They are part of only the last write.
+        # `write` includes `final_records` only if the rest of the buffer fits into the same write.
+        self._has_sent_final_records = self.journal.can_write_all
         # If the result can carry all remaining records, the workflow ends with one commit less.
         carried = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
         can_carry_all = len(carried) == len(buffered) and not any(map(self._is_urgent, carried))
@@ -373,13 +392,15 @@ class Driver:
         """Record the waits of a function that has no running step, and suspend the workflow with the reason."""
         if blocker is Blocker.JOURNAL_FULL:
             return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
+        # A wait for a signal is recorded only when an attempt ends at it. After the write, the driver comes here again.
         waits = self._replay.messages.list_unrecorded_waits()[: self._count_room()]
         if waits or self._write_buffer.records:
             return self.journal.write(waits)
         has_queued_requests = self._calls.has_queued_requests
         if blocker is Blocker.HANDOVER and (self._calls.queued_steps or has_queued_requests):
             return self._suspend(0, HANDOVER)
-        # A held workflow does not wake by itself, so it would never submit the calls that wait for capacity.
+        # A compensation has failed, so the workflow is held for an operator. That is put off while calls wait for
+        # capacity, because a held workflow does not wake by itself and would not submit them.
         if self._report.interventions and not has_queued_requests:
             return self._suspend(None, self._report.interventions[0], "needs_intervention")
         reason = self._describe_wait()
@@ -397,8 +418,9 @@ class Driver:
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
         awaited = b""
         if wake_at_ms is None and not hold:
-            # Only an entry can wake the function. The cluster needs to know the children that it depends on, to find
-            # one that waits for this workflow's throttle. A function that a signal can wake depends on no child.
+            # No timer will wake the function, so it may be part of a deadlock: it may wait for a child that needs a
+            # throttle which this workflow holds. The cluster detects that from the children that are reported here.
+            # None is reported if the function also waits for a signal, because the signal could still wake it.
             children = set() if self._replay.messages.list_awaited() else self._calls.find_awaited_children()
             awaited = encode_subset(children, self._replay.recorded.unfinished_children)
         outcome = Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold, awaited_children=awaited)

@@ -155,6 +155,8 @@ class Execution:
     def send_outcome(self) -> bool:
         """Write the outcome of a step from the step's thread, which saves waking the function's thread.
 
+        The caller must ensure that the function's thread is waiting, because this method uses the driver.
+
         Returns:
             False if nothing was sent, so that the function must be woken after all.
         """
@@ -280,7 +282,10 @@ class Execution:
     # --- Events and actions ---
 
     def _handle_events(self) -> None:
-        """Pass the posted events to the driver, after failing a step that has changed a variable of the body."""
+        """Pass the posted events to the driver, and stop tracking the steps that have ended.
+
+        If a step has assigned a variable of the body, it is failed first, so that the driver ignores its own outcome.
+        """
         # The variables are checked after the events are taken, so that the check covers every step that has ended.
         events = [self._inbox.popleft() for _ in range(len(self._inbox))]
         if (change := self._watch.take_change()) is not None:

@@ -105,9 +105,11 @@ class JournalClient:
         return read.total() == self.page.signals_read or read == self.reported.signals_read
 
     def report(self, written: int = 0) -> WorkflowStatus:
-        """Return the status for a command that has the first `written` records of the write buffer.
+        """Return the status to send with a write or an outcome that commits the first `written` buffered records.
 
-        It has the published values, unless they may depend on a decision that a crash could still change.
+        The status includes the pending published values, unless a record other than a call or a reply stays behind in
+        the buffer. Such a record, for example the conversion of a signal, is a decision that a replay could make
+        differently after a crash, and clients must not see a value that may depend on it.
         """
         status = self._find_status()
         pending = self._replay.publications.pending
@@ -132,6 +134,7 @@ class JournalClient:
             if page.problem:  # The peer cannot decode the entries.
                 self._failure = EndAttempt(stall("diverged", page.problem))
                 return self._failure
+            # Pushed pages and responses may overlap, so only the entries that are not loaded yet are taken.
             if page.start <= len(entries):  # A page that would leave a gap is dropped, and read again below.
                 self._replay.load(page.entries[len(entries) - page.start :])
         if len(entries) < self.page.length:
@@ -185,8 +188,9 @@ class JournalClient:
         `synchronize` sends it. Without `on_answer`, a rejection suspends the workflow.
         """
         if self._replay.publications.pending and not self.can_write_all:
-            # A caller that gets a reply must see the values published before it. These values are sent only with the
-            # last buffered decision, so the replies must not go in an earlier write.
+            # The buffer needs several writes, and `report` holds the published values back until the one with the last
+            # decision. A caller that gets a reply must see the values that were published before it, so the replies
+            # must not go in an earlier write.
             self._write_buffer.move_replies_last()
         self.writes += 1
         attempt = self._context.assignment
@@ -252,7 +256,11 @@ class JournalClient:
             on_answer(Refused(error.reason, str(error)))
 
     def give_up(self, rejection: Refused) -> None:
-        """Suspend the workflow after a rejection that no smaller write would avoid."""
+        """Suspend the workflow after a rejection that no smaller write would avoid.
+
+        A full journal holds it for an operator. After any other rejection, a new attempt tries again after a short
+        delay. The next call of `synchronize` returns the action that ends this attempt.
+        """
         hold: Hold = "journal_full" if rejection.reason == "journal_full" else ""
         wake_at_ms = self.now_ms + CAPACITY_DELAY_MS
         self._failure = EndAttempt(Suspend(self.report(), wake_at_ms, rejection.detail[:1_000], hold))

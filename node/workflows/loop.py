@@ -122,11 +122,14 @@ class _Loop:
         return self._replay.timers.now_ms / 1000
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:
-        """Queue a callback, and detect a caller that no replay would repeat.
+        """Queue a callback, and detect a caller whose action a replay would not repeat.
 
-        If outside code has completed a future of the body, the workflow is held. One of its own steps gets an error.
+        asyncio calls this whenever a future of the body completes. If one of the workflow's own steps has caused that,
+        for example by setting an `asyncio.Event` of the body, the step gets an error. If code outside the workflow has,
+        the interference is noted, and the driver holds the workflow.
         """
         caller = current_or_none()
+        # Only the context of a step has an `origin`, which is the context of its workflow.
         is_own_step = caller is not None and caller.origin is not None and caller.origin.workflow is self.workflow
         is_outsider = not is_own_step and threading.get_ident() != self._thread
         if is_outsider and args and asyncio.isfuture(args[0]):  # A future passes itself to its callbacks when it ends.
@@ -300,7 +303,11 @@ def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_E
 
 
 def _is_discarding_call(frame: FrameType) -> bool:
-    """Return whether a statement is discarding the value of a call. Other code may drop spare coroutines."""
+    """Return whether the application's frame is discarding the value of a call, as the statement `f()` does.
+
+    In bytecode, that is a call instruction followed by `POP_TOP`, at which the frame is now. Code that frees a
+    coroutine in another way, for example by dropping a list, may have left it unused on purpose.
+    """
     names = [each.opname for each in dis.get_instructions(frame.f_code) if each.offset <= frame.f_lasti]
     is_call = len(names) > 1 and names[-2].startswith("CALL")
     return is_call and names[-1] == "POP_TOP" and is_application(frame)

@@ -80,7 +80,11 @@ class Race:
         return item
 
     def _find_winning_signal(self) -> SignalDefinition | None:
-        """Return the signal whose next valid value has arrived before every other item has completed, if any."""
+        """Return the signal whose next valid value has arrived before every other item has completed, if any.
+
+        A value is converted only when it is about to win, because a conversion is recorded in the journal. `_has_value`
+        does that, and as a side effect skips the values that do not convert.
+        """
         while arrived := [signal for signal in self._signals if self._has_unread(signal)]:
             signal = min(arrived, key=self._find_position)
             position = self._find_position(signal)

@@ -186,8 +186,9 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         return value
     finally:
         is_unwinding = execution.outcome is not None  # The attempt is ending before the function has.
-        # `close` runs the cleanup of the remaining branches. Their durable operations must raise `Unwind` during an
-        # unwinding, and otherwise `CancelledError`, which `has_ended` selects.
+        # `close` runs the `finally` blocks of the remaining branches, which may attempt durable operations.
+        # `Body.check_active` rejects these with `CancelledError` if `has_ended` is set, and otherwise with `Unwind`,
+        # which is what an unwinding needs.
         body.has_ended = not is_unwinding
         coroutines = list(body.coroutines) if is_unwinding else []
         loop.close(lambda handle: call_interruptibly(context, handle._run, (), {}))
@@ -281,7 +282,8 @@ def _fail(body: Body, context: Context, error: TaskError, exception: BaseExcepti
     raised = replace(body.describe_failure(exception), error_type=error.type[:TEXT_MAX])
     yield from body.execution.end_function([raised])
     log_failure(context, error, exception)
-    # The cluster never retries a workflow that has raised, so the override "fail" only keeps breakers and rollouts from
-    # counting the error. They count every exception of the function except `Fail`.
+    # The cluster never retries a workflow that has raised, with or without the override "fail". Here, the override only
+    # keeps circuit breakers and rollouts from counting the failure. They should count an exception of the function, but
+    # neither a deliberate `Fail` nor a failure without an exception, such as invalid arguments.
     is_uncounted = exception is None or "Fail" in error.kinds
     return Failed(error, context.elapsed_ms, "fail" if is_uncounted else "")

@@ -139,7 +139,12 @@ class StepScheduler:
         return longest_ms
 
     def _needs_more_time(self, calls: Sequence[Call]) -> bool:
-        """Return whether the attempt could time out before one of these steps has had its own timeout."""
+        """Return whether the attempt could time out before one of these steps has had its own timeout.
+
+        The attempt's timeout counts from its latest write, so another write provides the time. Without the slack, a
+        step that has the same timeout as the attempt would need a write before every start. A timeout of 0 means no
+        limit.
+        """
         journal = self._journal
         left_ms = journal.written_at_ms + journal.timeout_ms + STEP_START_SLACK_MS - self._context.elapsed_ms
         needed_ms = max([find_timeout_ms(call, self._context) or MAX_MS for call in calls], default=0)
@@ -194,12 +199,14 @@ class StepScheduler:
     def stop_unwanted(self) -> Action | None:
         """End the steps that the function has cancelled, and those that have timed out in an earlier attempt.
 
-        A queued step gets its outcome without running. For the running ones, return the action that cancels them.
+        A queued step is not started. Its outcome, a cancellation or a timeout error, goes into the write buffer. For
+        the running steps that are cancelled, return the action that tells them to stop, once for each.
         """
         unwanted = [
             call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
         ]
-        # The timeout of a whole attempt fails only the step that its stack shows. The others run again.
+        # If a whole attempt has timed out, the replay has marked every queued step with that timeout, which has no
+        # `call`. It fails only the step that its stack shows. The others lose the mark and run again.
         hung = next(filter(_has_hung_attempt, unwanted), None)
         for call in unwanted:
             if call.timeout is not None and call.timeout.call is None and call is not hung:
@@ -310,7 +317,11 @@ class StepScheduler:
         self._outcomes.appendleft((call, Snoozed(delay_ms)))
 
     def _queue_outcome(self, call: Call, outcome: AttemptOutcome) -> bool:
-        """Add the outcome of a step to the write buffer. Return False if it concerns the whole attempt instead."""
+        """Add the outcome of a try to the write buffer, and return True. A success stands despite a cancellation.
+
+        Return False and add nothing for any other outcome than a success, a cancellation, a snooze or a failure, for
+        example if the step was interrupted because the attempt must stop. The caller then ends the attempt with it.
+        """
         if isinstance(outcome, Succeeded):
             ended = Ended(call.id, outcome.result)
         elif call.is_cancelled:  # An entry with neither result nor error means that the call was cancelled.

@@ -27,7 +27,12 @@ class Unwinder:
         """The trace function that the thread had, such as that of a debugger."""
 
     def create(self) -> Unwind:
-        """Return the next exception. If one frame keeps catching them, make it raise one outside its `try` block."""
+        """Return the next `Unwind` exception, and break a loop that keeps catching them.
+
+        A loop such as `while True: try: call() except: pass` catches every exception that the call raises. After
+        `UNWIND_PATIENCE` exceptions, if the same frame has caught the last two, this method installs a trace function
+        in that frame. The trace function raises `Unwind` between two iterations, where the `try` block does not apply.
+        """
         error = Unwind()
         self._count += 1
         if self._count < UNWIND_PATIENCE:
@@ -69,9 +74,10 @@ def release_frames(error: BaseException) -> None:
 
 
 def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, event: str, _argument: object) -> Any:
-    """Trace a frame, and raise `Unwind` when it goes back to before the call at which it has caught the last one.
+    """Trace a frame that keeps catching `Unwind`, and raise another one when it begins the next iteration of its loop.
 
-    That place is the start of its loop, which is outside the `try` block.
+    `call_offset` and `call_line` locate the call that has raised the last one, as a bytecode offset and a line. A line
+    that runs at an earlier offset is the start of the loop, which is outside the `try` block.
     """
     # The jump at the end of a `while True` loop may lead straight into the `try` block, so the exception is raised at
     # that jump already.

@@ -115,8 +115,9 @@ class RecordedValues:
             # with their types, so a tagged result is from the new code, and is safe.
             if type(data) in (str, list, dict) and data not in ([], {}) and TAG_BYTES not in encode_json(data):
                 raise DivergenceError(f"the code can no longer convert {subject}: its annotation has been removed")
-        # `was_read` takes the lack of a record of types as proof that the value was plain JSON. That is wrong for a
-        # typed result, which the old code may simply have ignored.
+        # With `was_read`, `_restore` concludes from a missing record of types that the body saw plain JSON, and reports
+        # a divergence if the value now has other types. That conclusion is wrong if the handler already had a typed
+        # result: the record may be missing only because the old code never read the result.
         was_read = is_replaying and not call.record.has_typed_result
         return self._restore(
             source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
@@ -158,13 +159,17 @@ class RecordedValues:
             subject = f"the value of the signal {signal.name} (entry {position})"
             return self._restore(source, codec, lambda: self._store.load(stored, parse), parse, subject, was_read=True)
         value, observed = self._accept(source, codec, self._store.load(stored, parse), "value")
-        # A write may end between the two records, and a read without recorded types would imply plain JSON.
+        # The types are recorded first. The two records may go into different writes, and if a crash left only the
+        # record of the read, a replay would conclude that the value was plain JSON.
         self._record_types(source, value)
         self._observations.record(observed)
         return value
 
     def store_reply(self, position: int, data: Any) -> tuple[bytes, int]:
-        """Return the stored form of a reply and its size. A reply that the journal already has is only measured."""
+        """Return the stored form of a reply and its size.
+
+        A reply that the journal already has is not written again. The limit of 0 makes the store only measure it.
+        """
         max_bytes = REPLY_MAX_BYTES if self._replay.messages.find_recorded_reply(position) is None else 0
         return self._dump(data, max_bytes)
 
@@ -177,9 +182,11 @@ class RecordedValues:
     def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
         """Encode arguments that a validator has just rejected, if it has accepted them before. Otherwise return None.
 
-        A stricter validator must not make a replay raise an error. Values count as accepted if the journal has the
-        call, if the workflow has received them with the same annotation, or if they are objects, whose validators ran
-        when they were created.
+        If a deploy makes a validator stricter, a replay must not raise an error where the first run did not. The
+        arguments are therefore encoded again as a restoration, in which validators cannot reject them. That is allowed
+        if the journal already has the call. For a new call, each argument must pass the validators, unless the workflow
+        has received it with the same annotation, or it contains an object such as a model, whose validators ran when it
+        was created.
         """
         with contextlib.suppress(ConversionError):
             with restoring():
@@ -276,6 +283,7 @@ class RecordedValues:
         try:
             value, has_new_fields = restore(latest)
         except DivergenceError:
+            # After a rollback, the latest form may have a field that the code lacks, and an earlier form still fits.
             for observed in reversed(earlier):
                 with contextlib.suppress(DivergenceError):
                     value, has_new_fields = restore(observed)

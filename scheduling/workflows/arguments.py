@@ -123,7 +123,12 @@ class CallArguments:
         return encoded.decode()
 
     def _list_fields(self, data: Any, owner: str, fingerprint: Fingerprint) -> None:
-        """Add the keys and lengths in `data` to a fingerprint. `owner` is the argument or field that has the data."""
+        """Add the keys of the objects and the lengths of the arrays in `data` to a fingerprint.
+
+        `owner` is the name under which they are stored: that of the argument, or of the innermost field that contains
+        `data`. The items of a list `lines` have the owner `lines[]`, and the values of a mapping `prices` have
+        `prices*`.
+        """
         if type(data) is list:
             if self._traits.has_arrays:  # A record that is encoded as an array gains its new fields at the end.
                 fingerprint.lengths[owner] = max(len(data), fingerprint.lengths.get(owner, 0))
@@ -145,9 +150,11 @@ class CallArguments:
         return self._differences[recorded]
 
     def predict_digests(self, layout: Fingerprint, has_extras: bool) -> tuple[str, ...]:
-        """Return the digests that a matching fingerprint has, if it has the names, fields and lengths of `layout`.
+        """Return the digests that a recorded call would have if it matched these arguments, for a lookup in an index.
 
-        An omitted argument counts as its default. `has_extras` is explained at `_remove_new_fields`.
+        The recorded call is assumed to have the argument names, fields and lengths of `layout`, whose digests are
+        ignored. An omitted argument counts as its default. With `has_extras`, an object with keys that are not fields
+        is taken for a model that allows extra fields, instead of a mapping.
         """
         defaults = {} if self._converter is None else self._converter.defaults
         digests = []
@@ -177,7 +184,13 @@ class CallArguments:
         return None
 
     def _matches(self, name: str, data: Any, recorded: Fingerprint) -> bool:
-        """Return whether an argument has its recorded value, apart from new fields that have their defaults."""
+        """Return whether an argument has its recorded value, apart from new fields that have their defaults.
+
+        The journal has only a digest of the old value. This method therefore removes the fields that the recorded call
+        did not have, and compares the digest of the rest. If that is equal, it checks that the removed fields had their
+        default values. For example, `{"id": 1, "note": ""}` matches a recorded `{"id": 1}` if a deploy has added
+        `note: str = ""`.
+        """
         if _digest(data) == recorded.digests[name]:
             return True
         if not self._traits.optional:
@@ -191,7 +204,11 @@ class CallArguments:
         return False
 
     def _is_completion(self, name: str, data: Any, old: Any) -> bool:
-        """Return whether `data` is what the current type makes of `old` when it fills in its defaults."""
+        """Return whether `data` differs from `old` only by default values.
+
+        `old` is the argument `name` without its new fields. Decoding it with the current type and encoding it again
+        fills in the defaults, which are then compared with `data`.
+        """
         codec = self._find_codec(name)
         try:
             with restoring():
@@ -281,7 +298,11 @@ class FingerprintIndex:
             by_digests[tuple(fingerprint.digests.values())] = text
 
     def find_oldest(self, arguments: CallArguments, unmatched: Container[TaskId]) -> TaskId | None:
-        """Return the oldest of the `unmatched` calls that has these arguments. Matched calls leave the index."""
+        """Return the oldest of the `unmatched` calls that has these arguments. Matched calls leave the index.
+
+        For each layout, the arguments predict the digests that a matching fingerprint has, so one lookup finds it. The
+        prediction drops new fields whatever their values are, so `find_difference` must confirm the match.
+        """
         candidates = []
         for layout, by_digests in self._layouts.values():
             text = by_digests.get(arguments.predict_digests(layout, has_extras=False))

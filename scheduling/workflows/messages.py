@@ -101,7 +101,12 @@ class Messages:
             self._arrivals.pop(name).fire(cursor)
 
     def rewind(self, raised: Raised, discarded_calls: Container[TaskId]) -> None:
-        """Apply a retry: drop the withdrawn messages and those from discarded calls, and note the final replies."""
+        """Apply a retry to the messages, before the code starts.
+
+        The code does not receive the messages that the cluster withdrew when the workflow ended, and it skips those
+        that a discarded child has sent. The replies that were given after the retry point become *final*: their callers
+        have received them, so they stand even if the code now answers differently or not at all.
+        """
         self._final_replies.update(raised.replies)
         for position, entry in enumerate(self._entries):
             match event := entry.event:
@@ -150,7 +155,8 @@ class Messages:
     def list_unconverted(self) -> dict[int, Signalled]:
         """Return the messages that no attempt has converted or skipped, by position.
 
-        The queues would not do, because a replay that has restarted has not delivered every message.
+        This searches the entries instead of `_unread`, because code that has ended with a restart has skipped the
+        remaining entries, whose messages were therefore never queued.
         """
         return {
             position: entry.event
@@ -217,7 +223,8 @@ class Messages:
         elif is_accepted != (recorded.rejection is None) and reply.position not in self._final_replies:
             instead = "replied to it" if is_accepted else "rejected it"
             raise DivergenceError(f"the journal has {self.describe_reply(recorded)}, but the code {instead}")
-        # A retry treats an answer like a call: it does not repeat a call whose error the code had seen before it.
+        # An answer gets a request count, as a call does. If the code has caught the error of a call and has then
+        # answered an update, a retry keeps that error, because the answer may depend on it.
         self.answers[reply.position] = Answer(self._count_request(), message.name)
 
     def describe_reply(self, reply: Replied) -> str:

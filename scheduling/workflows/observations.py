@@ -26,7 +26,10 @@ class Observations:
         self.skipped_signals: set[int] = set()
         """The positions of the signals whose values did not convert, or whose sender a retry has discarded."""
         self.accepted_names: set[str] = set()
-        """The steps and tasks whose other arguments an operator has accepted since the last recorded call."""
+        """The names of the steps and tasks whose recorded calls match a request with any arguments.
+
+        An operator adds a name when releasing a workflow that has diverged. The next recorded call clears the set.
+        """
         self.has_progress = False
         """Whether the journal shows that the code has run, so that it has accepted its arguments."""
         self._write = write
@@ -39,7 +42,8 @@ class Observations:
                 self.has_progress = True
                 self.accepted_names.clear()  # The workflow has got past the divergence that the operator accepted.
             case Observed():
-                # The records of one argument prove nothing, because the code may have rejected the next argument.
+                # The arguments are converted and recorded one by one before the code starts, so their records and those
+                # of their types do not prove that it has started. A later argument may have been rejected.
                 self.has_progress |= event.kind not in ("argument", "types")
                 self._add(event)
             case Patched():
@@ -49,7 +53,8 @@ class Observations:
                 self.skipped_signals.add(event.position)
             case Released() if event.accept:
                 self.accepted_names.add(event.accept)
-            # The failed run may have used random values in a cleanup that the retry omits, which is no divergence.
+            # Forget how far the random generators had advanced. The failed run may have used random values in a cleanup
+            # that the retry omits, and the difference must not be reported as a divergence.
             case Retried():
                 self._records = {
                     (kind, name): records

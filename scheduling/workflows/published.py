@@ -62,6 +62,8 @@ class Publications:
             self._last_event = event
             self._counts_since_event.clear()
         self._counts_since_event[name] += 1
+        # Moments are compared as tuples. The count orders the values that are set after the same event. The number of
+        # corrections comes last, so it decides only if corrected code sets a value at the very same place.
         moment = (*event, self._counts_since_event[name], self._corrections)
         if moment > self._committed.get(name, BEFORE_START):
             self.pending[name] = Publication(value, moment)

@@ -24,6 +24,7 @@ class RecordedCalls:
 
     def __init__(self, observations: Observations) -> None:
         self.unfinished_children: set[TaskId] = set()
+        """The children that are recorded and have no outcome yet. Detached tasks are not included."""
         self.succeeded: set[TaskId] = set()
         self.discarded: set[TaskId] = set()
         """The calls that retries have discarded. See `Raised.discarded`."""
@@ -39,13 +40,19 @@ class RecordedCalls:
         self.rejections: dict[TaskId, Ended] = {}
         """The outcome of each child that the cluster did not create in the child's latest round."""
         self.cancelled: set[TaskId] = set()
+        """The calls that have a `CallCancelled` entry. A retry removes those that it repeats."""
         self._unordered: set[TaskId] = set()
-        """See `Raised.unordered`."""
+        """The calls that the code may request later than before a retry, or not at all. See `Raised.unordered`."""
 
     # --- Loading ---
 
     def load_call(self, record: Called, *, is_requested: bool) -> None:
-        """Add a record. It `is_requested` if the running code has written it, and then it needs no match."""
+        """Add the record of a call.
+
+        `is_requested` means that the running code has already requested the call, and is reading its own record back.
+        Any other record waits for a matching request. If a call has several rounds, its first record is the one that
+        waits.
+        """
         self._last_rounds[record.call] = record.round
         if not is_requested:
             self._unmatched[record.kind, record.name].setdefault(record.call, record)
@@ -76,7 +83,8 @@ class RecordedCalls:
         """
         self.discarded.update(raised.discarded)
         self._unordered.update(raised.unordered)
-        # A child that was still running at the failure may have succeeded since. It then keeps its result.
+        # The children that have no outcome are repeated too, even if `raised` does not list them. A child that was
+        # still running at the failure may have succeeded since, and then it keeps its result.
         repeated = self.unfinished_children.union(raised.repeated) - self.succeeded - self.discarded
         for records in self._unmatched.values():
             for call in records.keys() & self.discarded:
@@ -93,7 +101,11 @@ class RecordedCalls:
     # --- Queries ---
 
     def has_current_round(self, call: Call) -> bool:
-        """Return whether the journal has a call. If a retry repeats the call, its earlier rounds do not count."""
+        """Return whether the journal has the round of a call that the code is now requesting.
+
+        If a failed call is being repeated, this is false until the new round is recorded, whereas `has_any_round` is
+        already true because of the earlier round.
+        """
         return call.record.round <= self._last_rounds.get(call.record.call, -1)
 
     def has_any_round(self, call: Call) -> bool:
@@ -127,7 +139,11 @@ class RecordedCalls:
         return record
 
     def take_timer(self, call: TaskId) -> Called | None:
-        """Remove and return the timer with this ID, or else the oldest, whose duration a deploy may have changed."""
+        """Remove and return the record of a requested timer, or return None if the timer is new.
+
+        A timer's ID is derived from its due time. If a deploy has changed the duration, no record has the ID `call`,
+        and the oldest unmatched timer is taken instead.
+        """
         unmatched = self._unmatched["timer", "timer"]
         if call in unmatched:
             return unmatched.pop(call)

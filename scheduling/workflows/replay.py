@@ -57,22 +57,31 @@ class Replay:
         self.cursor = 0
         """The number of entries that have been delivered."""
         self.position = 0
-        """The same, but including the next entry while its timestamp is firing timers."""
+        """The number of entries that have affected the code.
+
+        It equals `cursor`, except while the timestamp of the next entry is firing timers. It is then `cursor + 1`.
+        """
         self.started: Started | None = None
         self.runtime = 0
         """`Started.runtime`. A later release keeps its earlier behavior for the journals of earlier versions."""
         self.release = Trigger()
         """Fires with the next `Released` entry."""
         self.cancellation = Trigger()
+        """Fires when the first `CancelRequested` entry is delivered."""
         self.early_cancellation: CancelRequested | None = None
         """The cancellation that was requested before this journal started, which happens only after a restart."""
         self._requests_at_cancellation: int | None = None
+        """The request count when `cancellation` fired, or None until then."""
         self._postponed: deque[int] = deque()
-        """The positions of the entries to deliver when the code next waits, although the cursor has passed them."""
+        """The positions of the entries to deliver when the code next waits, although the cursor has passed them.
+
+        They are a cancellation and the signals that precede `Started` (see `start`), and the outcomes of calls that the
+        code has requested later than it did before a retry.
+        """
         self._events_since_entry = 0
         """How many timers and postponed entries the code has seen since the cursor last moved."""
         self._requests_end = 0
-        """The position after the last `Called` or `Replied` entry."""
+        """The position after the last loaded `Called` or `Replied` entry. No later entry records a request."""
         self._patches: dict[str, bool] = {}
         """What `patched` returns for each name that has been decided."""
         self._measured = (0, 0, 0)
@@ -123,7 +132,11 @@ class Replay:
         self.sagas.on_started(started.seed)
 
     def _load_call(self, record: Called) -> None:
-        """Index the record of a call, or of a wait for a signal."""
+        """Index the record of a call, or of a wait for a signal.
+
+        If the code has already requested the call, this execution has written the record itself and is reading it back.
+        Otherwise, an earlier attempt has written it, and it waits for the code to make a matching request.
+        """
         self._requests_end = len(self.entries)
         if record.kind == "signal":
             self.messages.load_wait(record.call)
@@ -149,8 +162,9 @@ class Replay:
 
         undone = {*repeated, *raised.discarded}
         failed = [entry.event.call for entry in self.entries if isinstance(entry.event, Ended) and entry.event.error]
-        # If the retry undoes no failed call, the body itself has failed, and only corrected code can get further. That
-        # code may publish another value at the same moment as the old code, and the new value must win.
+        # If the retry repeats or discards no failed call, the error came from the body itself, and only corrected code
+        # can get further. That code may publish another value at the same moment as the old code did. The count of
+        # corrections breaks this tie in favor of the new value.
         if undone.isdisjoint(failed):
             self.publications.count_correction()
         self._replace_with_ticks(undone, set(raised.unordered))
@@ -158,9 +172,14 @@ class Replay:
     def _replace_with_ticks(self, undone: Collection[TaskId], unordered: Collection[TaskId]) -> None:
         """Replace the entries that a retry makes obsolete with ticks, so that the others keep their positions.
 
-        A tick only advances the clock. The `undone` calls lose their outcomes. The code need not request them or the
-        `unordered` calls at their old positions, nor repeat a reply that is final. The failure and any cancellation no
-        longer apply.
+        A tick only advances the clock, so the replay neither shows the old entry to the code nor requires the code to
+        repeat it. Only this replay's list changes, and not the stored journal. These entries are replaced:
+
+        - The records and outcomes of the `undone` calls, which the retry repeats or discards.
+        - The records of the `unordered` calls, which were made after the retry point and keep their outcomes. The code
+          may now request them later, or not at all.
+        - The waits for signals, and the replies that were given after the retry point, which the code need not repeat.
+        - The failure itself, and any request for a cancellation.
         """
         for position, entry in enumerate(self.entries):
             match event := entry.event:
@@ -255,6 +274,9 @@ class Replay:
     def finish(self, how: str) -> None:
         """Skip the remaining entries, because the code has ended as `how` describes.
 
+        `how` completes the sentence "but the code ..." in the error, as in "returned". The pending timers, and the
+        steps and external calls that have not started, are dropped. The queued children remain for the driver.
+
         Raises:
             DivergenceError: One of them is a call that the code has not requested.
         """
@@ -282,7 +304,10 @@ class Replay:
         return any(isinstance(entry.event, CancelRequested) for entry in self.entries[position:])
 
     def is_skip(self, release: Trigger) -> bool:
-        """Return whether the operator who has fired a former `release` has asked to skip the failed compensation."""
+        """Return whether the operator has asked to skip a failed compensation, instead of repeating it.
+
+        `release` is a former value of `self.release` that has fired. Its position is just after the `Released` entry.
+        """
         event = self.entries[release.position - 1].event
         return isinstance(event, Released) and event.skip
 
@@ -338,7 +363,10 @@ class Replay:
     def check_first_read(self, name: str) -> None:
         """Check that the code may read a value of a signal which no attempt has read.
 
-        If a deploy has added this read, it would take a value that the old code has left for a later read.
+        Suppose that the old code made call A and then read the signal, and that a deploy adds another read before A.
+        The new read would take the value that was meant for the later one. The evidence is that the journal still has a
+        call, wait or reply that the code has not repeated, so an earlier attempt has passed this place. That proves
+        nothing if a retry follows, because the code may take another path after a retry.
 
         Raises:
             DivergenceError: An earlier attempt went on from here without reading it.
@@ -354,9 +382,10 @@ class Replay:
         that the earlier attempts have processed.
         """
         if name not in self._patches:
-            # Later calls in the journal prove that old code has passed this place. If that code has only waited for a
-            # signal since, it has left no call, but it has seen more entries. After a retry, that count proves nothing,
-            # because it includes the path that failed.
+            # There are two kinds of evidence that old code has passed this place. The first is that an earlier attempt
+            # has processed the journal at least up to here, which also covers code that has made no call since. It does
+            # not count if a retry follows, because `seen` then includes the path that failed. The second is that the
+            # journal has a later call, wait or reply that the code has not repeated yet.
             was_passed = self.position <= seen and not self._has_later_retry()
             has_later_calls = any(map(self._is_unrequested, self.entries[self.cursor :]))
             self._patches[name] = not was_passed and not has_later_calls
@@ -369,24 +398,38 @@ class Replay:
     def describe_failure(
         self, causes: Collection[TaskId], handled_at: Iterable[int], random_marks: Mapping[str, bytes]
     ) -> Raised:
-        """Describe how to retry the code, which has raised an exception that resulted from the calls in `causes`.
+        """Return the `Raised` entry that tells a manual retry what to do with each call of the failed code.
 
-        A *request count* is the number of calls and answers that the code had made at some point. `handled_at` has the
-        counts at which the code was seen handling the exception. `random_marks` has the state of each random generator.
+        The main task is to find `error_at`, the request count at which the failure began. The retry repeats a failed
+        call if the code first saw its outcome at or after `error_at`. A call whose failure the code saw earlier stays
+        failed, because the code has recovered from it and the later calls depend on that.
 
-        The steps and timers that the journal does not have yet are removed from the write buffer, and do not count.
+        `causes` are the calls whose errors have led to the exception. `handled_at` has the request counts at which the
+        code began to handle the exception, or one in its chain. `random_marks` has the state of each random generator.
+
+        As a side effect, the steps and timers that the journal does not have yet are removed from the write buffer.
         """
         self.write_buffer.drop_unrecorded_calls()
         requested = self.calls.by_id.values()
-        detached = {call.id for call in requested if call.record.kind == "detached"}  # They are submitted even now.
+        # A call that the journal lacks is dropped, so the retry needs no plan for it. Detached tasks are the exception,
+        # because the driver submits them even after a failure.
+        detached = {call.id for call in requested if call.record.kind == "detached"}
         calls = [call for call in requested if self.recorded.has_any_round(call) or call.id in detached]
+        # The two lists differ only for a call that is being repeated, for example by an earlier retry. If the code has
+        # failed before the new round was recorded, the journal has only an old round. That record needs a plan, so the
+        # call is in `calls`. It has not been made again, so it is not in `started`.
         started = [call for call in calls if self.recorded.has_current_round(call) or call.id in detached]
 
-        # The failure begins where the code first saw a cause, handled the exception or was cancelled. It begins no
-        # later than the last call or reply: only by going on with one of these does the code make a caught error final.
+        # The code has recovered from a failed call only if it has then started another call or answered an update. If
+        # it catches the error of call 3 and raises an unrelated exception without making call 4, `max(progress)` is 3,
+        # and the retry repeats call 3. If it has made call 4, the maximum is 4, and call 3 stays failed. Compensations
+        # are not progress, because a saga runs them on its way out with the error. Counting them would make the saga's
+        # failure look recovered from, and the retry would not run the saga again.
         progress = [call.number for call in started if not call.record.compensates]
         progress += [answer.number for answer in self.messages.answers.values()]
         causes_seen_at = [call.observed_at for call in calls if call.id in causes]
+        # The failure began at the earliest of these: the last progress, the handling of the exception, the first sight
+        # of a cause's outcome, and the delivery of the workflow's cancellation, which is None if there was none.
         candidates = [max(progress, default=0), *handled_at, *causes_seen_at, self._requests_at_cancellation]
         return plan_rewind(
             FailedRun(

@@ -104,7 +104,12 @@ class RequestedCalls:
         return self._add(Call(record, failed.payload, is_read=failed.is_read))
 
     def _derive_id(self, sequence: str, reserved: Collection[TaskId] = ()) -> TaskId:
-        """Return the first unused ID of a sequence. Equal calls share a sequence, so every replay derives the same."""
+        """Return the first unused ID of a sequence, which is the same in every replay.
+
+        `sequence` describes the call, for example by its kind, name and arguments. Equal calls share a sequence, and
+        are told apart by a counter. An ID is skipped if the code has already requested it, if a retry has discarded it,
+        or if it is `reserved` for a record that the code may still request.
+        """
         while True:
             call_id = ulid.derive(self._task, f"{sequence}/{self._occurrences[sequence]}", self._seed)
             if call_id not in self.by_id and call_id not in reserved and call_id not in self._recorded.discarded:
@@ -142,7 +147,11 @@ class RequestedCalls:
         return self.request_count
 
     def cancel(self, call: Call) -> None:
-        """Cancel a call. A task or step still ends through an `Ended` entry, which may be a success."""
+        """Cancel a call. A task or step still ends through an `Ended` entry, which may be a success.
+
+        The call also counts as observed, because the code that follows may rely on the cancellation. A call that has
+        already ended or been cancelled is left as it is.
+        """
         if call.has_fired or call.is_cancelled:
             return
         call.is_cancelled = True
@@ -213,9 +222,11 @@ class RequestedCalls:
         self._early_outcomes[call] = position
 
     def on_timed_out(self, timeout: TimedOut) -> None:
-        """Mark the step that has timed out. A timeout without a call is that of the whole attempt.
+        """Apply a `TimedOut` entry, by marking the steps whose current try it may have ended.
 
-        The attempt may have been running any queued step, so all are marked, except those with a timeout of their own.
+        An entry with a call marks that step. An entry without one means that a whole attempt has timed out. That
+        attempt may have been running any queued step, so all are marked, except those that an entry of their own has
+        already marked. `StepScheduler.stop_unwanted` later decides which of them fails.
         """
         for step in self.queued_steps.values():
             has_own_timeout = step.timeout is not None and step.timeout.call is not None
@@ -291,7 +302,9 @@ class RequestedCalls:
             return set(unfinished)
         watched = set(itertools.chain(*self._blocking_waits))
         children = [self.by_id[child] for child in unfinished]
-        # The callbacks of `as_completed` remain after the code has left its loop, so they do not prove a wait.
+        # The code waits for a child either in a blocking call or race, which `watched` has, or through a callback, as
+        # `await handle` does. The callbacks of `as_completed` remain after the code has left its loop, so only a
+        # callback beyond those proves a wait.
         return {call.id for call in children if call in watched or len(call.callbacks) > call.race_callbacks}
 
     def list_ignored_children(self) -> list[TaskId]:
@@ -310,7 +323,9 @@ class RequestedCalls:
     def find_missing_child(self) -> Ended | None:
         """Return the rejection of a child that must fail the workflow although its code has returned, or None.
 
-        That is a child whose error the code has not read, or one that exceeded a limit, even if the code caught that.
+        A rejected child is one that the cluster did not create. The workflow fails if the code has never read that
+        error, because it would otherwise succeed without a part of its work. If the child has exceeded a limit, the
+        workflow fails even if the code has caught the error. A child that the code has cancelled never counts.
         """
         for ended in self._recorded.rejections.values():
             call = self.by_id.get(ended.call)
@@ -319,7 +334,10 @@ class RequestedCalls:
         return None
 
     def list_failed(self, calls: Iterable[TaskId]) -> FailedCalls:
-        """Describe those of the given calls that have failed, each after the calls that made it fail."""
+        """Describe those of the given calls that have failed, without duplicates and up to `MAX_FAILED_CALLS`.
+
+        If the outcome of a child workflow has its own list of failed calls, that list is used for the child.
+        """
         found: list[FailedCall] = []
         for call in filter(None, map(self.by_id.get, calls)):
             if call.outcome is not None and call.outcome.error is not None:

@@ -48,7 +48,11 @@ class SagaBlock:
     """The request count before the first compensation."""
 
     def add(self, call: Call) -> None:
-        """Add a call. A compensation is registered before the call that it undoes, and counts for only that one."""
+        """Add a call, and pair it with a registered compensation if one is still unpaired.
+
+        The code does not say which call a compensation undoes. It is expected to register the compensation first, as in
+        `undo(refund); charge()`, so each compensation is paired with the next call that can take effect.
+        """
         self.calls.append(call)
         if self.unpaired_compensations and call.record.can_take_effect:
             self.unpaired_compensations -= 1
@@ -64,7 +68,10 @@ class SagaBlock:
         return self.paired if first in self.paired else []
 
     def list_idle_compensations(self, may_have_effect: Set[TaskId]) -> list[Call]:
-        """List the compensations whose call has failed or was never made."""
+        """List the compensations that have run although their call has had no effect or was never made.
+
+        Such a compensation may have been meant for a call before the block, which a retry would not make again.
+        """
         pairs = zip_longest(self.compensations, self.paired)
         return [undo for undo, call in pairs if call is None or call.id not in may_have_effect]
 
@@ -105,7 +112,10 @@ class Sagas:
             self._reseedings[raised.reseeded_saga] += 1
 
     def enter(self, request_count: int) -> SagaBlock:
-        """Begin a block. This changes `random_seed` if a retry has asked for that."""
+        """Begin a block. If retries have asked for new random values from this block on, change `random_seed`.
+
+        The new seed includes the number of these retries, so it differs after each one and is the same in every replay.
+        """
         self._entered += 1
         if retries := self._reseedings[self._entered]:
             self.random_seed += b"/%d.%d" % (self._entered, retries)
@@ -146,7 +156,12 @@ class FailedRun:
 
 
 def plan_rewind(run: FailedRun) -> Raised:
-    """Return the journal entry that tells a retry what to do with each call."""
+    """Return the journal entry that tells a retry what to do with each call.
+
+    See the table in the module's docstring. The calls that follow the retry point and are not discarded are also listed
+    as `unordered`: the code may now have to wait for a repeated or new call first, so it may request them at another
+    position.
+    """
     # A saga that compensated before the error belongs to an earlier failure, which the code has handled.
     sagas = [block for block in run.compensated if block.compensated_at >= run.error_at]
     first_saga = min(sagas, key=lambda block: block.number, default=None)
@@ -155,8 +170,10 @@ def plan_rewind(run: FailedRun) -> Raised:
     discarded = {call for call in run.calls if call in in_sagas or _is_reaction(call, run.error_at)}
     later = [call for call in run.calls if call.number > point and call not in discarded]
 
-    # A saga that runs again needs new random values, or a service would take its idempotency keys for repetitions.
-    # That changes the values of the parallel branches too, whose calls may then no longer match their records.
+    # If the code has used a random generator since the first saga began, the retry gives it new values from there on.
+    # Otherwise, a service would receive the same random idempotency keys again, and would ignore the calls as
+    # duplicates. The new values also reach the `later` calls outside the sagas, such as those of parallel branches.
+    # Their arguments may then differ from their records, so these calls may run again too.
     needs_new_values = first_saga is not None and first_saga.random_marks != run.random_marks
     at_risk = in_sagas.union(later) if needs_new_values else in_sagas
 
@@ -171,9 +188,12 @@ def plan_rewind(run: FailedRun) -> Raised:
 
 
 def _is_reaction(call: Call, error_at: int) -> bool:
-    """Return whether a call belongs to the handling of the error.
+    """Return whether a call belongs to the handling of the error, so that a retry discards it.
 
-    A call that merely follows the error keeps its result, like the later items of a loop that collects its errors.
+    That applies to a call that was made after the error in an `except` or `finally` block, such as an alert, and to
+    every timer that was started after the error. Any other call after the error keeps its result, like the later items
+    of a loop that collects its errors. A compensation is never a reaction, because it is discarded or kept together
+    with its saga.
     """
     if call.number <= error_at or call.record.compensates:
         return False
@@ -181,7 +201,11 @@ def _is_reaction(call: Call, error_at: int) -> bool:
 
 
 def _must_repeat(call: Call, run: FailedRun) -> bool:
-    """Return whether a call has no result, and nothing that the retry keeps depends on that."""
+    """Return whether a retry makes a call again with the same ID, provided that it does not discard the call.
+
+    That is the case if the call has failed, was cancelled or is unfinished, and the code had not acted on that before
+    the error.
+    """
     # The workflow never receives the result of a detached task, so the lack of one is no failure.
     if call.record.kind == "detached" or call.id in run.succeeded:
         return False
@@ -194,7 +218,11 @@ def _must_repeat(call: Call, run: FailedRun) -> bool:
 
 
 def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -> RetryPoint:
-    """Name the calls that decide whether a retry is safe. The calls `at_risk` may run again despite their results."""
+    """Name the calls that decide whether a retry is safe, for the preview that an operator sees.
+
+    `sagas` are the blocks that the retry runs again. The calls `at_risk` may run again even if they have succeeded.
+    `RetryPoint` explains each field of the result.
+    """
     calls = [call for call in run.calls if call.record.can_take_effect]
     undone = {call for block in run.compensated for call in block.list_undone(run.succeeded)}
     completed = [call for call in calls if call.id in run.may_have_effect and call not in undone]
@@ -205,10 +233,11 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
 
     in_sagas = {call for block in sagas for call in block.calls}
     failed = [call for call in calls if call in in_sagas or call.id in run.causes]
+    # If the body itself has raised the error, no call has caused it, so name the first one that the retry repeats.
     first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
-    # A compensation is *idle* if its call had no effect. These are omitted if the retry repeats a completed call,
-    # because it then needs the operator's choice anyway, and calls may be paired with the wrong compensations.
+    # A compensation is *idle* if its call had no effect. Idle compensations are not reported if `repeats` has a call:
+    # the operator must then confirm the retry anyway, and the pairing of calls and compensations may be wrong.
     idle = [] if repeats else [undo for block in sagas for undo in block.list_idle_compensations(run.may_have_effect)]
     return RetryPoint(
         call=first_calls[0].record.name if first_calls else "",

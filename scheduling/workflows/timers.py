@@ -82,14 +82,21 @@ class Timers:
     # --- Retries of the workflow ---
 
     def rewind(self, entries: Iterable[JournalEntry], retried_ms: int) -> None:
-        """Prepare for `resume`, when a `Retried` entry has been loaded after `entries`."""
+        """Note the time of a retry and when each recorded timer started, which `resume` needs.
+
+        `entries` is the journal up to the `Retried` entry that has just been loaded.
+        """
         self._pending_retry_ms = retried_ms
         for entry in entries:
             if isinstance(entry.event, Called) and entry.event.kind == "timer":
                 self._started_ms[entry.event.call] = entry.at_ms
 
     def resume(self, record: Called, failed_ms: int) -> Called:
-        """Return the record of a timer that the retry repeats, with its new due time."""
+        """Return the record of a timer that the retry repeats, with its new due time.
+
+        `failed_ms` is the time of the workflow's failure. The timer's start moves by as much as its due time, so that
+        another retry still finds the original duration between the two.
+        """
         # A pending timer keeps the time that it had left. An expired one starts again, because a workflow that has
         # failed with a timeout would otherwise fail again at once.
         was_pending = record.due_ms > failed_ms
