@@ -1,5 +1,8 @@
 """Convert an attempt's JSON arguments to the handler's types, and the handler's return value to JSON.
 
+Arguments are *recorded* if a workflow has converted them for a call or a restart, so that their validators have
+accepted them once. A `$result` reference in the arguments stands for the result of a dependency, or for a part of it.
+
 Invariants:
 - An invalid value is returned as a `TaskError`, which fails the attempt. Only reading or writing a blob can raise.
 - Arguments that a workflow has recorded are never invalid. If they cannot be restored, the task is held.
@@ -62,6 +65,8 @@ def prepare_arguments(
         ValueLostError: A large value is unavailable, and the task is not held for that.
     """
     context.definition = handler
+    # A plain handler would repeat what the task has done as a workflow. The check leaves out an inline step, which has
+    # an `origin`, and an `on_failure` handler, because neither is meant to be a workflow.
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
         return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
@@ -71,6 +76,7 @@ def prepare_arguments(
         context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
     except ValueLostError as error:
         context.give_up_if_lost()
+        # Only a workflow, or a task that a workflow has called, is held until the value is available again.
         is_durable = handler.is_workflow or attempt.has_recorded_arguments or attempt.types_digest
         if not is_durable or isinstance(error, NoRoomError) or context.find_stop_reason():
             raise  # The caller fails a plain task, and returns a stopped attempt or one without disk space.
@@ -152,7 +158,13 @@ def _decode_arguments(
     find_handler: HandlerFinder | None,
     read: ArgumentReader | None,
 ) -> Arguments:
-    """Load the arguments, replace their `$result` references, and convert them to the handler's types."""
+    """Load the arguments, replace their `$result` references, and convert them to the handler's types.
+
+    A result is inserted as tagged JSON, which names types such as `Decimal`, so that even a parameter without an
+    annotation receives that type. No tag describes a class such as a dataclass. If a result has one, the references are
+    filled a second time with the objects themselves, and `restore_results` puts those into the arguments that no
+    annotation has converted.
+    """
     converter = handler.converter
     references = None
     decode = converter.parse
@@ -204,7 +216,12 @@ class _References:
         """The fields or items of each part of a result that a reference has passed through, by its path."""
 
     def fill(self, encode: Callable[[Any], Any]) -> Any:
-        """Return the arguments with each typed result as `encode` returns it, and the others as they are stored."""
+        """Return the arguments with each typed result as `encode` returns it, and the others as they are stored.
+
+        `encode` raises `ConversionError` for a value that it cannot represent. That result then stays in its stored
+        form, and `needs_annotations` is set. If many references repeat the same results, and the copies exceed
+        `REPEATED_MAX_BYTES`, this method raises `BadArguments`.
+        """
         # JSON enlarges bytes, so a blob counts twice.
         results = self._attempt.results.values()
         left_bytes = REPEATED_MAX_BYTES + sum([2 * value_size(each) - len(each) for each in results])
@@ -227,7 +244,11 @@ class _References:
         return untag_container(filled) if is_reference(value) else filled
 
     def _look_up(self, reference: ResultReference) -> Any:
-        """Return the typed value that a reference stands for, or None if it is not known."""
+        """Return the typed value that a reference stands for, or None if it is not known.
+
+        A path such as `items.0.price` is followed through the fields and items of the typed result. The caller treats a
+        part that is really None like an unknown one, and uses its stored form.
+        """
         value = self.typed.get(reference.name)
         steps = reference.path.split(".") if reference.path else []
         for depth, step in enumerate(steps):
@@ -262,7 +283,12 @@ def encode_result(value: object, handler: Handler, context: Context) -> bytes | 
 
 
 def _convert_result(value: object, handler: Handler, context: Context) -> Any:
-    """Return the JSON form of a result. In a workflow, validators cannot reject what they have accepted before."""
+    """Return the JSON form of a result, which the validators of the return annotation check.
+
+    A workflow, or a task that a workflow has called, may return a value that it has received. The same validators may
+    have accepted that value then and reject it now, for example if they require a date in the future. Such a value is
+    encoded nevertheless. Any other rejected value raises `ConversionError`.
+    """
     converter = handler.converter
     is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
     try:

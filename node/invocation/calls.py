@@ -71,7 +71,11 @@ class _Call:
     """A failure of the arguments or the result. Middleware that suppresses errors must not turn it into a success."""
 
     def prepare(self) -> AttemptOutcome | None:
-        """Restore the arguments. Return an outcome only if the task is held or handed back, which is no failure."""
+        """Convert the arguments. Return None to go on, or the outcome of an attempt that is held or returned.
+
+        Invalid arguments also give None. Their failure is kept in `failure`, and `raise_if_failed` raises it inside the
+        middleware, before the handler would be called.
+        """
         try:
             problem = prepare_arguments(self.handler, self.context)
         except (ValueLostError, OSError) as error:
@@ -93,7 +97,11 @@ class _Call:
             raise TimeoutError(timeout_error(self.context.assignment, "").message)
 
     def accept(self, value: Any) -> None:
-        """Encode the handler's return value, or raise the error with which the attempt fails nevertheless."""
+        """Encode the handler's return value, or raise the error with which the attempt fails nevertheless.
+
+        That happens if the attempt has timed out, if one of its staged effects has exceeded a limit, even though the
+        handler has caught that error, or if the value cannot be stored. In the last case, the task is not retried.
+        """
         self.raise_if_timed_out()
         self._check_limits()
         result = encode_result(value, self.handler, self.context)
@@ -277,7 +285,11 @@ async def _call_async(call: _Call) -> None:
 
 
 async def _call_wrapper(handler: Handler, context: Context) -> Any:
-    """Call the regular wrapper of an `async def` function in a thread, because it may block before it returns."""
+    """Call a handler that is a synchronous decorator around an `async def` function, and return what it returns.
+
+    That is normally the coroutine, which the caller then awaits. The decorator runs in a thread, because it may block
+    before it returns, and would then hold up the shared event loop.
+    """
     variables = contextvars.copy_context()
     args, kwargs = handler.bind(context.args)
 
@@ -328,7 +340,14 @@ def _fail(error: TaskError, context: Context, retry_override: RetryOverride = ""
 
 
 def _outcome_from_exception(exception: BaseException, context: Context) -> AttemptOutcome:
-    """Map `Snooze`, `Fail` and `RetryAfter` to their outcomes. Other exceptions follow the retry policy."""
+    """Return the outcome of an attempt that has ended with an exception, and log it if it is a failure.
+
+    An attempt that was asked to stop, or that must stop because its lease has expired, is returned without using a
+    retry. `Snooze`, `Fail` and `RetryAfter` are *instructions*, with which a handler chooses its outcome. Any other
+    exception follows the retry policy, unless a staged effect has exceeded a limit that a retry would exceed again.
+
+    For a failure, this function also removes the worker's own frames from the exception's traceback.
+    """
     context.give_up_if_lost()
     if context.find_stop_reason():  # The request to stop may have caused the exception, so it is no failure.
         return Returned(context.find_stop_reason())

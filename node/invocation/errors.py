@@ -54,7 +54,11 @@ def to_task_error(exception: BaseException, raised: BaseException | None = None)
 
 
 def pass_on_error(exception: BaseException) -> TaskError:
-    """Like `to_task_error`, but the error of another task keeps its description, apart from a longer traceback."""
+    """Like `to_task_error`, for an exception that may stand for the error of another task, such as a workflow's child.
+
+    If a workflow does not catch such an exception, its own error has the type, message and classes that the other task
+    has recorded, even if this worker cannot import those classes. Only the traceback is the one from here.
+    """
     error = to_task_error(exception)
     if find_origin(exception) is None:
         return error
@@ -76,7 +80,11 @@ def flatten_group(exception: BaseException) -> list[BaseException]:
 
 
 def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
-    """Describe up to `MEMBERS_MAX` exceptions of a group in their order, with one of each kind if there is room."""
+    """Describe up to `MEMBERS_MAX` exceptions of a group in their order, with one of each kind if there is room.
+
+    Two exceptions are of the same kind if they have the same class and code. One `KeyError` after a hundred identical
+    timeouts is therefore still recorded.
+    """
     leaves = flatten_group(group)
     first_of_kind: dict[tuple[type, str], int] = {}
     for position, leaf in enumerate(leaves):
@@ -87,7 +95,12 @@ def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
 
 
 def _describe(exception: BaseException, message_chars: int, attributes_bytes: int) -> RaisedError:
-    """Return the classes, message, code and attributes of an exception, within the given sizes."""
+    """Return the classes, message, code and attributes of an exception, within the given sizes.
+
+    The classes let another process raise a matching exception. `classes` names the whole hierarchy, and `importable`
+    the classes in it that another process may import for that purpose. `omitted` names the attributes that could not be
+    stored.
+    """
     # Of a very deep hierarchy, the most general classes are kept, so that `except` with a base class still matches.
     classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
     importable = [cls for cls in classes if may_match(cls) and is_importable(cls)]

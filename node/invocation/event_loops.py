@@ -8,7 +8,11 @@ from contextlib import contextmanager
 
 @contextmanager
 def switch_loop(loop: asyncio.AbstractEventLoop | None) -> Iterator[None]:
-    """Replace the thread's running loop, and suspend its task. Since Python 3.14, a thread has only one such task."""
+    """Make `loop` the thread's running event loop inside the block. With None, the thread appears to have no loop.
+
+    asyncio refuses to run a loop in a thread that is already running one, and since Python 3.14 it records only one
+    current task for each thread. The outer loop and its task are therefore both set aside, and restored afterwards.
+    """
     outer_loop = asyncio._get_running_loop()
     hooks = sys.get_asyncgen_hooks()  # Under gevent, another greenlet's loop may replace them meanwhile.
     outer_task = None if outer_loop is None else asyncio.current_task(outer_loop)

@@ -4,6 +4,10 @@ Python can raise an exception in another thread only asynchronously, at the thre
 exception is therefore sent only while the thread is in the application's code, and `call_interruptibly` takes one that
 is still pending when the handler returns. A handler that is inside Quorate's code gets it when that call returns.
 
+A *child task* is here an asyncio task that a handler has started, for example with `gather`. A frame is *protected* if
+`Interrupted` must not be raised in it: it belongs to Quorate, to `logging` or to a finalizer. A *forwarder* is a
+function of Quorate that only calls the application's code, and does not protect the code that it calls.
+
 Invariants:
 - `Interrupted` is raised at most once per attempt or step, and not at all if its asyncio task was cancelled first.
   A child task that blocks the event loop gets an exception of its own, which lets the attempt's task be cancelled.
@@ -247,7 +251,11 @@ class Interruption:
         self._interrupted_children: set[FrameType] = set()
 
     def try_from_outside(self, *, signals_main_thread: bool, ignored: Container[int] = ()) -> None:
-        """Interrupt the handler if it is in the application's code. Repeat this until the attempt is interrupted."""
+        """Try to interrupt the handler from another thread. The caller repeats this until `is_interrupted` is set.
+
+        A try does nothing while the handler is in protected code. `signals_main_thread` says that the process handles
+        SIGURG by calling `raise_in`, as an isolated worker does. The threads in `ignored` are not examined.
+        """
         for thread, frames in find_threads(self._context, self._greenlet, ignored).items():
             if not _is_interruptible(frames):
                 continue
@@ -261,7 +269,10 @@ class Interruption:
                 self._send_to_thread(thread, frames)
 
     def _send_to_thread(self, thread: int, frames: Sequence[FrameType]) -> None:
-        """Raise `Interrupted` in another thread, unless that has moved on from `frames` or is already interrupted."""
+        """Raise `Interrupted` in another thread, unless that has moved on from `frames` or is already interrupted.
+
+        If the thread is waiting for a subprocess, that process is terminated, so that the exception can arrive.
+        """
         notifier = self._context.notifier
         with notifier.lock:
             if notifier.is_interrupted or not _raise_if_still_in(thread, frames[-1]):
@@ -270,7 +281,12 @@ class Interruption:
         _terminate_awaited_process(frames)
 
     def try_child_task(self, loop_thread: int | None) -> None:
-        """Interrupt the attempt's child task that blocks the event loop, unless it has been interrupted before."""
+        """Interrupt the attempt's child task that blocks the event loop, unless it has been interrupted before.
+
+        Cancelling the handler has no effect while the loop is blocked. This method leaves `is_interrupted` unset, so
+        that the handler's own task is still cancelled when the loop runs again. A child task is identified by its
+        outermost frame.
+        """
         frames = find_child_frames(self._context, loop_thread)
         if loop_thread and _is_interruptible(frames) and frames[0] not in self._interrupted_children:
             self._announce()
@@ -309,7 +325,12 @@ class Interruption:
             sys.setprofile(self._on_profile_event)
 
     def _on_profile_event(self, frame: FrameType, event: str, _argument: object) -> None:
-        """Wait for the return from the outermost protected frame, and raise `Interrupted` there."""
+        """Raise `Interrupted` when a protected function returns to the application's code.
+
+        Python calls this profile function at every call and return in the thread. It removes itself at the first such
+        return, or when the thread has left the handler. If it raises nothing then, a later try must interrupt the
+        handler.
+        """
         if event != "return" or not _is_protected(frame):
             return
         owner, frames = _find_stack(frame.f_back)

@@ -131,7 +131,11 @@ class LineBuffer:
         """The text after the last newline, by attempt and by whether it may appear in the attempt's log."""
 
     def write(self, context: Context, text: str) -> None:
-        """Pass on the lines that `text` completes, and keep the rest. This may also interrupt the handler."""
+        """Pass on the lines that `text` completes, and keep the rest. This may also interrupt the handler.
+
+        The interruption comes from `RETURN_HOOKS`. If the handler is due to be interrupted, they make it receive
+        `Interrupted` when this call returns to its code.
+        """
         # Text that may belong to another namespace is kept apart, so that it never joins a line of the attempt's log.
         key = (context, context.recorder is not None and context.recorder.is_attributable())
         *lines, rest = (self.unfinished.pop(key, "") + text).split("\n")

@@ -61,7 +61,12 @@ class SessionScope:
         return self._registries[shared]
 
     def _choose_registry(self, shared: ScopedRegistry[Any]) -> ScopedRegistry[Any]:
-        """Return a new registry like `shared`. In a test mode, return `shared` if the test has an open transaction."""
+        """Return the registry from which a scoped session takes this attempt's sessions, in place of `shared`.
+
+        That is normally a new registry of the same kind, which records the sessions that it creates so that `_release`
+        can close them. In a test mode, the attempt runs inside the test's call. If the test has an open transaction,
+        the result is `shared` itself, so that the handler sees the test's uncommitted rows.
+        """
         caller = shared() if self.is_in_test_mode and shared.has() else None
         # A session whose commit has started the task is not active, and cannot run statements yet.
         if caller is not None and caller.is_active and _unwrap(caller).in_transaction():
@@ -106,9 +111,11 @@ class SessionScope:
             self._leave()
 
     def _release(self, *, is_async: bool) -> None:
-        """Close the attempt's own sessions and roll back its other transactions, for async or synchronous drivers.
+        """Close the sessions that the attempt has created, and roll back the transactions that it has left open.
 
-        A session stays open if it belongs to a thread or asyncio task that outlives the handler.
+        One call handles either the sessions with async drivers or the others, as `is_async` says, because the first
+        kind must be released inside SQLAlchemy's greenlet. A session stays open if it belongs to a thread or asyncio
+        task that outlives the handler.
         """
         for sessions, release in ((self._created, "close"), (self.in_transaction, "rollback")):
             for session, user in sessions.copy().items():

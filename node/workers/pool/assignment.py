@@ -64,7 +64,12 @@ def choose_start_mode(job: WorkerJob, capacity: Capacity) -> StartMode:
 
 
 def use_capacity(capacity: Capacity, job: WorkerJob, mode: StartMode, *, has_worker: bool) -> Capacity:
-    """Return what is left after the pool has looked for a worker for an attempt."""
+    """Return the capacity that is left after the pool has looked for a worker for one attempt.
+
+    `has_worker` says whether the pool has found one. Even without a worker, an async attempt keeps its place and an
+    isolated attempt keeps its thread for the rest of this pass. Any other attempt uses a thread only if it has a
+    worker.
+    """
     if mode is StartMode.ASYNC:
         return capacity._replace(free_async=capacity.free_async - 1)
     if mode is StartMode.THREAD and has_worker:
@@ -96,7 +101,11 @@ def select_for_mixed_namespaces(serving: list[Worker]) -> list[Worker]:
 
 
 def select_for_suspect(job: WorkerJob, suspect_workers: list[Worker]) -> list[Worker]:
-    """Return the workers that can take a suspect without exceeding the `group_size` of any of their attempts."""
+    """Return the workers for suspects that have room for one more.
+
+    A suspect's `group_size` is the most attempts that its worker may hold, including itself. The smallest one counts: a
+    worker that holds a suspect with a `group_size` of 2 takes one more, even if the new one would allow 8.
+    """
     return [
         worker
         for worker in suspect_workers
@@ -143,6 +152,10 @@ def choose_isolated(job: WorkerJob, serving: list[Worker], *, can_start_worker: 
     """Choose an idle isolated worker, or None if the attempt should wait for a new one.
 
     An async handler prefers a worker that has seen no other namespace, as it does among the shared workers.
+
+    `serving` has the isolated workers. Unless one is idle and suitable, the attempt waits for a new worker, so that
+    each namespace gets its own. That ends when `NAMESPACE_WORKERS` workers are idle or no other can be started, and the
+    attempt then takes the newest idle one.
     """
     idle = [worker for worker in serving if not worker.jobs and not worker.stopping]
     for worker in idle:

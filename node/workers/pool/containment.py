@@ -9,6 +9,9 @@
 An *evacuated* worker keeps only the attempts that are in a synchronous handler or step. The peer *abandons* the others,
 which forbids them to execute any more code there, and requeues them. It kills the worker when none is left executing.
 
+An attempt's *neighbours* are the other attempts in its worker. An attempt is *innocent* unless it is known to be the
+culprit. To *credit* an attempt is to add to its `delayed_s`, which postpones its timeout.
+
 Invariants:
 - No attempt fails or uses a retry because a neighbour has ended or stalled its worker.
 - A stall does not count against the timeout of an attempt that it holds up. Pauses that are too short to be seen, which
@@ -81,7 +84,13 @@ class Containment:
             self._evacuate(worker, now)
 
     def _check_gil(self, worker: Worker, now: float) -> None:
-        """Deal with a held GIL over several checks: measure the threads, wait for a limit, dump the stacks, respond."""
+        """Advance the response to a held GIL by one stage. Each check calls this method while the hold lasts.
+
+        1. The first call records how much CPU time each thread has used.
+        2. After `GIL_MEASUREMENT_S`, each call finds the holders from that usage, and credits the other attempts.
+        3. When a holder has timed out or the stall is overdue, the worker is asked once to dump its stacks.
+        4. `DUMP_S` later, the dump is complete, and `_respond_to_gil_hold` can report where the holder is.
+        """
         if (hold := worker.watch.gil_hold) is None:
             worker.watch.gil_hold = GilHold(worker.pid, worker.watch.activities, now)
             return
@@ -110,7 +119,10 @@ class Containment:
             self._supervisor.retire(worker, "a handler holds the GIL")
 
     def _check_loop(self, worker: Worker, now: float) -> None:
-        """If the event loop has been blocked for too long, blame the attempt that blocks it and evacuate the worker."""
+        """If the event loop has been blocked for too long, blame the attempt that blocks it and evacuate the worker.
+
+        If no single asyncio task has blocked the loop for long, all async handlers and workflows become suspects.
+        """
         stalled_s = worker.stalled_s
         if stalled_s < STALL_S or worker.evacuation_reason or not self._is_overdue(worker, stalled_s, now):
             return
@@ -123,7 +135,11 @@ class Containment:
             self._begin_evacuation(worker, "a handler blocked the event loop")
 
     def _is_overdue(self, worker: Worker, stalled_s: float, now: float) -> bool:
-        """Return whether a stall has reached `unresponsive_s`, or the timeout of an attempt that it has held up."""
+        """Return whether the peer must stop waiting for a stall to end by itself.
+
+        That is so when the stall has lasted `unresponsive_s`. It is also so when a delayed attempt has used up both its
+        timeout and the longest extension, because the cluster would soon revoke that attempt.
+        """
         return stalled_s >= self._unresponsive_s or any(
             job.delayed_s >= MAX_EXTENSION_S and job.is_due(now, MAX_EXTENSION_S) for job in worker.running_jobs
         )
@@ -133,7 +149,12 @@ class Containment:
         self._supervisor.retire(worker, reason)
 
     def _evacuate(self, worker: Worker, now: float) -> None:
-        """Move the innocent attempts out of a worker, and kill it once no synchronous handler or step is executing."""
+        """Continue the evacuation of a worker. Each check calls this method until the worker ends.
+
+        While a synchronous handler or step is executing, the worker stays alive, and the innocent attempts that are not
+        in such a call are abandoned and requeued. When no such call is left, the worker is killed, and the pool
+        requeues its remaining attempts when it has exited. A worker that has held only the culprit is usually spared.
+        """
         not_executing = [job for job in worker.running_jobs if now - job.seen_in_sync_call_at >= ABANDON_AFTER_S]
         innocent = [job for job in not_executing if not job.fault]
         if innocent or any(not job.fault for job in worker.stopping.values()):
@@ -146,7 +167,10 @@ class Containment:
             self._supervisor.kill(worker, worker.evacuation_reason)
 
     def _abandon(self, worker: Worker, jobs: list[WorkerJob]) -> None:
-        """Forbid attempts to execute any more code in a worker, and requeue those that have stopped."""
+        """Forbid attempts to execute any more code in a worker, and requeue those that have stopped.
+
+        An attempt that is still executing stays in the worker, and a later check tries again.
+        """
         for job in jobs:
             worker.state.abandon(job.slot)
         # An attempt may have entered its code just before the mark. It must not overlap with its next attempt.
@@ -177,7 +201,11 @@ def _credit_loop_delay(worker: Worker, now: float, elapsed_s: float) -> None:
 
 
 def _credit_gil_delay(worker: Worker, holders: Collection[WorkerJob], now: float) -> None:
-    """Count the whole hold of the GIL as a delay of every attempt, except one that is known to be the only holder."""
+    """Count the whole hold of the GIL as a delay of every attempt, except one that is known to be the only holder.
+
+    The length of the hold is a total that grows with each check, so it is a lower bound for `delayed_s` and is not
+    added to it. An attempt that started during the hold is credited only with the time since its start.
+    """
     for job in worker.running_jobs:
         is_only_holder = list(holders) == [job]
         if not is_only_holder and worker.has_neighbours:
@@ -188,7 +216,11 @@ def _credit_gil_delay(worker: Worker, holders: Collection[WorkerJob], now: float
 
 
 def blame_for_exit(worker: Worker) -> None:
-    """Find the attempts that have ended a worker, unless the peer has killed it for a known fault."""
+    """Mark the attempts that may have ended a worker as its culprit or as suspects, so that they run in smaller groups.
+
+    If the peer has killed the worker because of a stall, it has blamed the attempts already. That verdict stays,
+    because the attempts that happened to be executing at the time of the kill did not cause it.
+    """
     jobs = [*worker.jobs.values(), *worker.stopping.values()]
     is_blame_assigned = worker.evacuation_reason or any(job.next_group_size for job in jobs)
     if worker.kill_reason and is_blame_assigned:
@@ -202,6 +234,9 @@ def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault:
     """Log the attempts that may be at fault, and limit how many neighbours they have if they must run again.
 
     A single suspect is the culprit, and next runs alone. `fault` continues the sentence "this attempt".
+
+    `suspects` maps each attempt to the activity of its thread, or to None if that is unknown. For a culprit, this
+    function also sets `fault` and `fault_stack`, which later appear in its outcome.
     """
     if len(suspects) != 1:
         _bisect(worker, suspects)

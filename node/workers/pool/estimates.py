@@ -51,6 +51,9 @@ class HandlerEstimate:
 
         `no_progress_ms` is how long all threads have been busy without finishing an attempt. That reveals slow tasks
         before the average does.
+
+        Each of the `threads` gets as many attempts as it can finish in `PREFETCH_MS`. For example, four threads and a
+        handler that takes 2 ms give 20 attempts.
         """
         if self.ran_ms is None:
             return 0

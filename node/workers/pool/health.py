@@ -43,7 +43,12 @@ class StartProgress:
 
 
 class HeartbeatWatch:
-    """How long each of a worker's two heartbeats has been silent."""
+    """How long each of a worker's two heartbeats has been silent.
+
+    The worker's monitor thread writes the *thread heartbeat* itself, so it stops only if no thread can run, as when a
+    handler holds the GIL. While the worker has async attempts, the *main heartbeat* passes through the event loop, so
+    it also stops if the loop is blocked.
+    """
 
     def __init__(self, state: SharedState) -> None:
         self.silent_s = 0.0
@@ -120,6 +125,9 @@ class GilHold:
         A thread that waits for the GIL wakes every few milliseconds and uses almost no CPU. The holder therefore either
         computes or never wakes. In the second case, it looks like a thread in a long blocking call, which only
         synchronous handlers and steps may make.
+
+        The result is the first of these groups that is not empty: the threads that have computed, the sleeping threads
+        whose code must not block (an asyncio task or a workflow's body), and all sleeping threads.
         """
         self.is_examined = True
         computing = []

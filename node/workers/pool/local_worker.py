@@ -39,6 +39,11 @@ class LocalWorker(Worker):
     is_process = False
 
     def __init__(self, load: RegistryLoader, settings: WorkerSettings, listener: WorkerListener) -> None:
+        """Start the thread that imports the handlers and runs the hooks. This must run on the peer's event loop.
+
+        It also patches `logging` and wraps the standard streams of the whole process, so that the output of handlers
+        reaches their task logs. These changes are not undone when the worker stops.
+        """
         super().__init__(SharedState(), isolated=False)
         install_record_factory()
         capture_log_records()

@@ -3,6 +3,10 @@
 `assignment` has the rules for choosing a worker. `WorkerSupervisor` starts and replaces the workers, and `Containment`
 responds when an attempt stalls or ends a shared one. An attempt that is *returned* goes back to the cluster's queue.
 
+A *job* is the pool's record of one attempt. A *prefetched* attempt has been sent to a worker, and waits there for a
+thread. An *offline* attempt runs without a quorum, so the cluster cannot requeue it. An attempt's *neighbours* are the
+other attempts in its worker.
+
 Invariants:
 - Every started attempt is reported exactly once, on the event-loop thread and never from inside `start`.
 - At most `max_threads` synchronous or isolated attempts and `max_async` async attempts run at once, over all workers.
@@ -197,7 +201,11 @@ class WorkerPool:
         return WorkerJob(attempt, traits.is_async, isolated, may_need_core, traits.is_workflow, is_isolated_suspect)
 
     def _reject(self, attempt: Attempt, traits: HandlerTraits | None) -> AttemptOutcome:
-        """Return the outcome of an attempt that cannot be queued. `traits` is None if its handler is unknown."""
+        """Return the outcome of an attempt that cannot be queued. `traits` is None if its version is unknown.
+
+        The attempt is returned if the pool is unavailable or has another version of the handler. If the peer has no
+        handler of that name at all, the attempt fails, and the failure is logged.
+        """
         if traits is not None:
             return Returned(self._unavailable_reason(), has_started=False)
         if self.supervisor.manifest.find(attempt.handler) is not None:
@@ -240,7 +248,11 @@ class WorkerPool:
         self._signal(job)
 
     def _signal(self, job: WorkerJob) -> None:
-        """Tell an attempt's worker of its cancellation or of the lost lease. Without a worker, it is returned soon."""
+        """Tell an attempt's worker that the attempt is cancelled, or that the peer has lost its lease.
+
+        A cancellation also starts the `CLEANUP_S` after which a handler that is still running counts as stuck. A queued
+        attempt has no worker to tell. If it has a `stop_reason`, the next dispatch returns it to the cluster.
+        """
         if job.cancel_reason:
             job.stopped_at = min(job.stopped_at, self.clock.now())
             job.stuck_deadline = job.stopped_at + CLEANUP_S
@@ -266,8 +278,11 @@ class WorkerPool:
     def slots_for(self, handler: str) -> int:
         """Return how many attempts the pool may hold in total if the next one has this handler.
 
-        That is the limit for the handler's kind of attempt, plus the attempts of the other kinds that the pool holds.
-        `ISOLATED_TASK` stands for any *culprit*, which is a task that runs alone because it has harmed a shared worker.
+        Async attempts and attempts that need a thread have separate limits, but the caller compares the result with the
+        number of all attempts. The result is therefore the limit for the handler's kind plus the attempts of the other
+        kind. With 16 threads and 100 running async attempts, it is 116 for a synchronous handler, plus any prefetch.
+
+        In place of a handler's name, `ISOLATED_TASK` asks about a culprit, which runs alone whatever its handler is.
         """
         if self._unavailable_reason() or handler in self._handlers_awaiting_worker:
             return 0
@@ -284,9 +299,10 @@ class WorkerPool:
         return slots if traits.isolated else slots + self._count_prefetch(self._find_estimate(handler))
 
     def short_slots_for(self, handler: str) -> int:
-        """Return how many attempts of a handler count as short work, which the accepting peer keeps for itself.
+        """Return how many attempts of a handler are so little work that this peer should not spread them.
 
-        The answer is 0 while any attempt here is overdue, because a handler that used to be short may now be slow.
+        A peer that receives such tasks from a client runs them itself. The answer is 0 while the attempt that has gone
+        longest without progress exceeds its estimate, because a handler that used to be short may now be slow.
         """
         if (oldest := next(iter(self._jobs.values()), None)) is not None:
             elapsed_ms = (time.monotonic() - oldest.progress_at) * 1000
@@ -353,6 +369,9 @@ class WorkerPool:
         """Divide the free threads among the workers with async workflows, for their synchronous steps.
 
         Each worker may run at least one such step, so that synchronous tasks cannot stop its workflows altogether.
+
+        An async workflow holds no thread of its own. `step_limit` includes the worker's `thread_limit`, because the
+        worker counts its synchronous handlers and these steps together against the larger of the two limits.
         """
         workers = [worker for worker in self.supervisor.workers if worker.async_workflows and not worker.isolated]
         if workers:
@@ -361,8 +380,14 @@ class WorkerPool:
                 worker.step_limit = max(1, worker.thread_limit + share)
 
     def _assign_queue(self, free_threads: int) -> None:
-        """Give each queued attempt a worker if possible, and start the workers that the others need."""
+        """Give each queued attempt a worker if possible, and start the workers that the others need.
+
+        An attempt that was asked to stop is returned to the cluster instead. One that gets no worker goes back to the
+        queue for the next dispatch. This method requests workers for suspects, isolated attempts and namespaces. The
+        supervisor itself replaces a missing shared worker, and adds workers for CPU-bound attempts.
+        """
         queue = self._take_queue()
+        # `_async_jobs` includes the attempts that were just taken from the queue, but they have no place yet.
         queued_async = sum([not job.needs_thread for job in queue])
         capacity = Capacity(free_threads, free_async=self.settings.max_async - self._async_jobs + queued_async)
         serving = self.supervisor.serving(isolated=False)
@@ -406,7 +431,12 @@ class WorkerPool:
         return job.attempt.group_size > 1 and not job.isolated and self.load_local is None
 
     def _select_candidates(self, job: WorkerJob, serving: list[Worker]) -> Candidates:
-        """Return the shared workers that may take an attempt. There are none if one should be started for it."""
+        """Return the shared workers that may take an attempt. There are none if one should be started for it.
+
+        A suspect may use only the workers for suspects, and a cached workflow uses the worker that has it in memory.
+        Any other attempt may use the workers that suit its namespace. Namespaces are mixed only if no worker suits the
+        attempt and no other can be started.
+        """
         if self._is_grouped_suspect(job):
             suspect_workers = self.supervisor.serving(isolated=False, for_suspects=True)
             return Candidates(assignment.select_for_suspect(job, suspect_workers), is_pinned=True)
@@ -461,7 +491,11 @@ class WorkerPool:
         return True
 
     def _return_waiting(self, jobs: Iterable[WorkerJob], reason: str) -> None:
-        """Return to the cluster those of the attempts that no worker is running."""
+        """Return to the cluster those of the attempts that no worker is running.
+
+        These are the attempts in the pool's queue, those that wait in a worker, and those whose failure `_on_finished`
+        is delaying. An attempt that was asked to stop is returned with its own `stop_reason` instead of `reason`.
+        """
         returned = dict.fromkeys([job for job in list(jobs) if self._unassign_if_unstarted(job)])  # An ordered set.
         if not returned:
             return
@@ -516,7 +550,11 @@ class WorkerPool:
     # --- Finished attempts ---
 
     def _on_finished(self, worker: Worker, message: AttemptFinished) -> None:
-        """Free an attempt's slot, update the estimates and the workflow cache, and report the attempt's outcome."""
+        """Free an attempt's slot, update the estimates and the workflow cache, and report the attempt's outcome.
+
+        If the attempt has failed in a worker that has received SIGTERM or a similar signal, the report waits for
+        `SIGNAL_GRACE_S`. By then, the pool knows whether the peer is shutting down too.
+        """
         job = worker.release_slot(message.slot)
         if job is None:
             return  # The pool has taken the attempt back, or has already reported it.
@@ -538,7 +576,15 @@ class WorkerPool:
             self._loop.call_later(SIGNAL_GRACE_S, self._report_signalled_failure, job, outcome)
 
     def _review_outcome(self, worker: Worker, job: WorkerJob, outcome: AttemptOutcome) -> AttemptOutcome:
-        """Return the outcome that a worker has sent, or the one that replaces it because the peer knows more."""
+        """Return the outcome to report for a finished attempt, which is normally the one that its worker has sent.
+
+        The pool replaces that outcome in these cases:
+
+        - The pool has stopped the attempt at its timeout. Whatever the handler did afterwards is discarded.
+        - The handler has raised a timeout error of its own after neighbours had delayed it. The attempt is requeued.
+        - Another handler has cancelled the attempt's asyncio task. The attempt is requeued as a suspect.
+        - The attempt has staged an effect for which it has no permission. It fails.
+        """
         if job.cancel_reason == "timeout":
             outcome = self._decide_timeout_outcome(job)
         if _may_have_timed_out_in_stall(job, outcome):
@@ -555,7 +601,12 @@ class WorkerPool:
         return outcome
 
     def _report_signalled_failure(self, job: WorkerJob, failure: Failed) -> None:
-        """Treat a signal that was not a shutdown like a crash, because the handler itself may send it every time."""
+        """Report a failure that `_on_finished` has delayed, now that the worker's signal has proved to be no shutdown.
+
+        The handler may have sent that signal itself, and would then do so in every attempt. The attempt is therefore
+        treated as if its worker had crashed: it fails if it was isolated or offline, and otherwise runs again in an
+        isolated worker.
+        """
         if self._jobs.get(job.key) is not job:
             return  # The attempt has been returned to the cluster in the meantime, for example by `drain`.
         if job.isolated or job.is_offline:  # It was alone and is thus at fault, or cannot be requeued without a quorum.
@@ -614,7 +665,11 @@ class WorkerPool:
         return job if job.worker is worker or is_stopping else None
 
     def _write_journal(self, job: WorkerJob, write: AppendJournal, reply: Callable[[RpcResponse], None]) -> None:
-        """Pass on a workflow's write. The attempt's timeout does not run during a write, and restarts after it."""
+        """Pass a workflow's journal write to the peer, and restart the attempt's timeout when it is answered.
+
+        A workflow's timeout limits the time between two writes, and not the whole attempt. It does not run while the
+        write waits for the cluster, for which `progress_at` is infinite.
+        """
 
         def on_written(response: RpcResponse) -> None:
             self._set_progress(job, time.monotonic())
@@ -633,7 +688,12 @@ class WorkerPool:
     # --- Stopping and lost attempts ---
 
     def _on_stack(self, worker: Worker, job: WorkerJob, message: AttemptStack) -> None:
-        """Report an attempt as stopping. The worker may have stopped it by itself, for example for a lost lease."""
+        """Report an attempt as stopping, because its worker has told the handler to stop and has sent its stack.
+
+        The pool has usually asked for that. The worker also stops an attempt by itself, after a lost lease or because
+        of a stuck step, and the pool then learns the reason from this message. The time after which the handler counts
+        as stuck starts again now.
+        """
         job.cancel_reason = job.cancel_reason or message.reason
         job.stack = message.stack
         cleanup_s = 0.0 if message.reason == STUCK_STEP else CLEANUP_S  # A stuck step has already had that time.
@@ -654,7 +714,12 @@ class WorkerPool:
                 self._unassign_if_unstarted(waiting)
 
     def _on_attempt_lost(self, job: WorkerJob, reason: str) -> None:
-        """Report a started attempt that can execute no more code, because its worker has ended or abandoned it."""
+        """Report a started attempt that can execute no more code, because its worker has ended or abandoned it.
+
+        An isolated attempt fails, because no neighbour can have caused the loss. An attempt in a shared worker is
+        requeued without using a retry. An offline one cannot be requeued, so it fails if it has timed out, and
+        otherwise starts again here. The loss itself fails no attempt that was cancelled, or during a shutdown.
+        """
         assert job.worker is not None
         ran_ms = round((time.monotonic() - job.started_at) * 1000)
         is_at_fault = job.isolated and not job.worker.has_lost_fork_server  # It had no neighbour to blame.
@@ -703,7 +768,12 @@ class WorkerPool:
             self._async_jobs -= not job.needs_thread
 
     def _report_stopping(self, worker: Worker, job: WorkerJob) -> None:
-        """Give up the slot of an attempt whose handler is still running, and report its timeout or its stack."""
+        """Report `Stopping` for an attempt whose handler was asked to stop, but is still running.
+
+        The attempt moves from the worker's `jobs` to its `stopping`, and no longer counts against the pool's limits. It
+        keeps its slot in the shared memory. After a timeout, the report includes the outcome, which is then fixed. The
+        final outcome is reported separately, when the handler or its worker has ended.
+        """
         worker.detach(job)
         worker.stopping[job.slot] = job
         self._forget(job)
@@ -813,7 +883,11 @@ class WorkerPool:
             self._return_waiting(waiting[-surplus:], "no_free_thread")
 
     def _return_unassigned(self, now: float) -> None:
-        """Return the attempts that have waited too long for a worker, so that another peer can run them."""
+        """Return the attempts that have waited too long for a worker, so that another peer can run them.
+
+        The limit is `WORKER_WAIT_S` while any worker is starting, and `MAX_WAIT_S` otherwise. In the first case, the
+        peer also stops claiming tasks of the same handlers for the time being.
+        """
         if self.supervisor.is_starting:
             late = [job for job in self._queue if job.has_waited(WORKER_WAIT_S, now)]
             for job in late:  # Until a worker is ready, `slots_for` keeps the peer from claiming these tasks again.
@@ -824,7 +898,13 @@ class WorkerPool:
         self._return_waiting(late, "no_worker")
 
     def _check_job(self, worker: Worker, job: WorkerJob, now: float) -> None:
-        """Enforce an assigned attempt's limits on waiting, stopping and running, and notice if it needs no core."""
+        """Do the periodic check of an attempt that has a worker, according to its state.
+
+        - An attempt that has not started may be moved to another worker, or returned to the cluster.
+        - One that was asked to stop is reported as stopping, if its worker has not answered in time.
+        - One that has reached its timeout is cancelled.
+        - One that was presumed to be CPU-bound stops counting as such, if its worker was mostly idle while it ran.
+        """
         started_at = job.started_at
         if not started_at:
             self._check_unstarted(worker, job, now)
@@ -847,7 +927,11 @@ class WorkerPool:
             self._return_waiting([job], "no_free_thread")
 
     def _stop_at_timeout(self, worker: Worker, job: WorkerJob) -> None:
-        """Cancel an attempt that is due. If its neighbours have used up much of its time, it will be requeued."""
+        """Cancel an attempt that has reached its timeout, and decide whether it will fail or be requeued.
+
+        A delay by neighbours postpones the timeout by at most `MAX_EXTENSION_S`. An attempt that was delayed for longer
+        has not had its full time, so it is marked with `has_timed_out_in_stall`, and is requeued without using a retry.
+        """
         if worker.is_gil_hold_unexamined:
             return  # A neighbour may hold the GIL. `Containment` soon finds out, and then adds to `job.delayed_s`.
         job.has_timed_out_in_stall = job.delayed_s >= MAX_EXTENSION_S
@@ -894,7 +978,11 @@ class WorkerPool:
         await self._give_up_running()
 
     async def _give_up_running(self) -> None:
-        """Kill the worker processes that still run a handler. Report even the handlers that cannot be killed."""
+        """Kill the worker processes that still run a handler. Report even the handlers that cannot be killed.
+
+        A handler in the process of an embedded peer cannot be killed, so its attempt is returned while its thread may
+        still run. `SurvivingHandlers` keeps the next peer with this data directory from starting that task meanwhile.
+        """
         busy = [worker for worker in self.supervisor.workers if worker.jobs or worker.stopping]
         processes = [worker for worker in busy if worker.is_process]
         for worker in processes:

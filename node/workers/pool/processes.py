@@ -139,7 +139,12 @@ class ProcessWorker(Worker, asyncio.Protocol):
             self._listener.on_messages(self, messages)
 
     def _read_greeting(self, received: bytes) -> None:
-        """Check the bytes that have arrived so far. Send `InitWorker` only to a worker of the peer's own build."""
+        """Check the bytes that have arrived so far. Send `InitWorker` only to a worker of the peer's own build.
+
+        The greeting is one line with the build of Quorate that the worker has imported. It differs from the peer's if
+        someone has upgraded the package while the peer was running. The two may then disagree about the format of
+        messages, so the connection is closed, and the supervisor stops claiming tasks.
+        """
         assert self._transport is not None
         self._greeting = received
         has_prefix = GREETING_PREFIX.startswith(received[: len(GREETING_PREFIX)])  # It may still be incomplete.
@@ -164,7 +169,12 @@ class ProcessWorker(Worker, asyncio.Protocol):
         self._await_exit()
 
     def _await_exit(self) -> None:
-        """Poll until the reaper has exited, and then report the worker's exit."""
+        """Poll until the reaper has exited, and then report the worker's exit.
+
+        The *reaper* is the worker's parent process. It exits only when it has killed everything that the worker
+        started, so no code of the worker's attempts runs after this report. The shared memory is closed last, because
+        the listener reads from it which attempts were executing.
+        """
         code = self._reaper.poll()
         if code is None:
             self._loop.call_later(EXIT_POLL_S, self._await_exit)

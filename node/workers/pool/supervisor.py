@@ -3,6 +3,9 @@
 A shared worker runs many attempts at once. An isolated worker runs one attempt at a time. Both are the same program.
 Suspects have shared workers of their own, which the other methods leave out unless they are asked for them.
 
+The *fork server* is a process that has imported the application once, and forks the worker processes so that they start
+quickly. A worker *serves* while it may receive attempts: it is ready, and is neither retired nor stalled.
+
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
   The peer may also *scale to zero* shared workers while it has no work for one. It does so with `stops_last_worker`,
@@ -201,7 +204,11 @@ class WorkerSupervisor:
         self.is_stopping = True
 
     async def stop(self, timeout_s: float) -> None:
-        """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`."""
+        """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`.
+
+        The caller must have called `begin_shutdown`, so that the workers are not replaced. The workers and then the
+        fork server share `timeout_s` to exit by themselves. Whatever is left is killed, and has `EXIT_WAIT_S` to exit.
+        """
         for worker in self.workers:
             if not worker.ready or (worker.is_process and (worker.jobs or worker.stopping)):
                 worker.kill("the peer is stopping")
@@ -245,7 +252,11 @@ class WorkerSupervisor:
         return self._explain_missing_worker()
 
     def _explain_missing_worker(self) -> str:
-        """Return why no shared worker is serving, or "" if that is intended or as brief as a replacement."""
+        """Return why no shared worker is serving, or "" if the peer may claim tasks nevertheless.
+
+        It may do so if it has scaled to zero, because an attempt then starts a worker. It may also do so for
+        `unresponsive_s` after a worker last served, which leaves time for an ordinary replacement.
+        """
         if self._start_problem:
             return f"a worker failed to start: {self._start_problem}"
         now = time.monotonic()
@@ -352,7 +363,12 @@ class WorkerSupervisor:
         return time.monotonic() - self._served_at >= START_HOOKS_INTERVAL_S
 
     def _add_shared_if_overloaded(self, elapsed_s: float, waiting_for_core: int) -> None:
-        """Add shared workers if all have been CPU-bound for `OVERLOAD_S`, and have attempts to share."""
+        """Add shared workers if the existing ones have all been limited by the GIL for `OVERLOAD_S`.
+
+        A new worker helps only if there are more attempts than workers. The excess consists of the attempts beyond the
+        first in each worker, and the `waiting_for_core` CPU-bound attempts in the pool's queue. At most one worker is
+        started for each of them.
+        """
         workers = self._list_load_sharing()
         excess_jobs = waiting_for_core + sum([max(0, len(worker.jobs) - 1) for worker in workers])
         room = min(self._max_shared - len(workers), self._spare_shared)
@@ -419,7 +435,11 @@ class WorkerSupervisor:
         return [worker for worker in self.workers if worker.is_process]
 
     def _on_server_ready(self, process: ProcessWorker) -> None:
-        """Make a starting worker the fork server, and fork the worker for which it was started."""
+        """Make a starting worker the fork server, and fork the worker for which it was started.
+
+        A new interpreter begins in `workers` like any worker. If it may fork, it announces after the imports that it is
+        the fork server instead, and leaves that list.
+        """
         if process.kill_reason:
             return  # The message was on its way when the peer killed the process.
         self.workers.remove(process)
@@ -435,7 +455,10 @@ class WorkerSupervisor:
             self._fork_server = None
 
     def _on_server_lost(self, server: ForkServer, description: str) -> None:
-        """Give up the workers that have ended with the fork server, without blaming their attempts."""
+        """Give up the workers that have ended with the fork server, without blaming their attempts.
+
+        The loss counts as a failed start, so the next interpreter is started after a delay.
+        """
         self._fork_server = None
         server.on_exit()
         for worker in self._processes:
@@ -476,7 +499,11 @@ class WorkerSupervisor:
             self.kill(worker, "its stop hooks or other threads did not finish in time")
 
     def _retire_idle(self, shared: list[Worker], now: float) -> None:
-        """Retire the idle workers that the peer does not keep ready. That does not count as a restart."""
+        """Retire the idle workers that the peer does not keep ready. `shared` has the serving ones, oldest first.
+
+        The peer keeps its oldest shared worker unless it may scale to zero, and its oldest isolated one if
+        `_keeps_isolated_ready`. The flag is set without `retire`, because these workers do not count as restarts.
+        """
         isolated = self.serving(isolated=True)
         spare_isolated = isolated[1:] if self._keeps_isolated_ready else isolated
         for worker in (*shared[1:], *spare_isolated, *self.serving(isolated=False, for_suspects=True)):
@@ -535,7 +562,11 @@ class WorkerSupervisor:
                 self.kill(worker, reason)
 
     def _is_unresponsive(self, worker: Worker) -> bool:
-        """Return whether a worker has been silent for too long, and no running attempt can be the cause."""
+        """Return whether a worker has been silent for too long, and no running attempt can be the cause.
+
+        A silent worker with a running attempt is normally left alone here, because its handler may only be holding the
+        GIL. `Containment` and the attempt's timeout deal with that.
+        """
         if worker.heartbeat.silent_s < self._settings.unresponsive_s:
             return False
         if not worker.running_jobs:
@@ -684,7 +715,12 @@ class WorkerSupervisor:
         self._listener.on_workers_changed()
 
     def _record_unexpected_exit(self, worker: Worker, description: str) -> None:
-        """Count and log an exit as a failed start or as a crash."""
+        """Count and log an exit as a failed start or as a crash.
+
+        A worker that dies before it is ready has failed to start. One that dies later has crashed, and is replaced at
+        once. The exception is a worker that dies before its first attempt while `delay_s` shows that an earlier one has
+        also failed to start or died unused.
+        """
         was_used = worker.assigned_count > 0
         # Workers that keep dying before their first attempt count as failed starts, so that the restarts slow down.
         if not worker.ready or (not was_used and self._backoff.delay_s):
@@ -696,7 +732,11 @@ class WorkerSupervisor:
             self._backoff.on_crash(was_used=was_used)
 
     def _on_start_failed(self, problem: str, *, isolated: bool, is_hung: bool = False) -> None:
-        """Record why a worker did not start, and delay the next try."""
+        """Record why a worker did not start, and delay the next try.
+
+        `is_hung` means that the peer has aborted the start because it took too long. Any other failure also ends the
+        wait in `start`, which raises an error if the peer requires a worker.
+        """
         self._start_problem = problem
         if isolated:
             self._isolated_start_problem = problem

@@ -54,7 +54,10 @@ class SurvivingHandlers:
         return False
 
     def lock_until_stopped(self, list_running: Callable[[], Set[TaskId]]) -> None:
-        """Lock the tasks that a stopped worker still runs, each for as long as `list_running` returns it."""
+        """Lock the tasks that a stopped worker still runs, each for as long as `list_running` returns it.
+
+        This method returns at once. A background thread polls `list_running`, and releases the locks.
+        """
         locks: dict[TaskId, FileLock] = {}
         for task in list_running():
             try:

@@ -50,7 +50,7 @@ class WorkerJob:
     """Whether the attempt is known or presumed to be CPU-bound."""
     is_workflow: bool = False
     is_isolated_suspect: bool = False
-    """Whether the attempt is isolated although its handler does not ask for that."""
+    """Whether the attempt is isolated only because an earlier one may have stalled or ended a shared worker."""
     queued_at: float = field(default_factory=time.monotonic)
     progress_at: float = field(default_factory=time.monotonic)
     """When the attempt was queued or its latest journal write was answered. It is infinite during a write."""
@@ -83,10 +83,13 @@ class WorkerJob:
     """What the attempt has done to its worker, if it is a culprit. It continues the sentence "this attempt"."""
     fault_stack: str = ""
     next_group_size: int = 0
-    """The `Attempt.group_size` with which the task is requeued if the attempt is lost."""
+    """The `Attempt.group_size` with which the task is requeued if the attempt is lost, or 0 if it is not suspected."""
 
     def is_due(self, now: float, extension_s: float) -> bool:
-        """Return whether the attempt has run for its timeout and `extension_s`. A workflow's writes restart it."""
+        """Return whether the attempt has run for its timeout and `extension_s`. A workflow's writes restart it.
+
+        For a workflow, the timeout limits the time since its latest journal write, and not the whole attempt.
+        """
         if not self.attempt.timeout_ms:
             return False
         if not self.is_workflow:
@@ -218,9 +221,12 @@ class Worker(ABC):
         self.is_draining = False
         """Whether the worker is retired because a handler was interrupted or is stuck."""
         self.evacuation_reason = ""
-        """Why the worker is retired and its waiting attempts are requeued, or "" if it is not being evacuated."""
+        """Why the worker is being evacuated, such as "a handler blocked the event loop", or "" if it is not."""
         self.has_innocent_attempts = False
-        """Whether its evacuation has left the code of innocent attempts in it. It is then killed instead of stopped."""
+        """Whether the worker has held attempts other than the culprit that its evacuation takes away from it.
+
+        It is then killed instead of stopped, so that their cleanup cannot run while other workers repeat them.
+        """
         self.stop_deadline: float | None = None
         """Set when the worker is expected to exit, to the time on the pool's `RunningClock` by which it must have."""
         self.kill_reason = ""
@@ -320,7 +326,10 @@ class Worker(ABC):
         self.send(RunAttempt(job.slot, job.attempt))
 
     def detach(self, job: WorkerJob) -> None:
-        """Stop tracking an attempt, and give up its thread. Its slot stays in use until the worker reports on it."""
+        """Remove an attempt from `jobs`, and give up its thread.
+
+        Its slot stays in use until `release_slot`, because the worker may still write to it or send messages about it.
+        """
         del self.jobs[job.slot]
         job.worker = None
         self.thread_jobs -= job.needs_thread
@@ -335,7 +344,12 @@ class Worker(ABC):
         self.core_jobs -= 1
 
     def release_slot(self, slot: int) -> WorkerJob | None:
-        """Free a slot that the worker has reported on. Return its attempt, or None if the pool has detached it."""
+        """Free a slot for which the worker has sent `AttemptFinished`, and return the attempt that had it.
+
+        The attempt may be one of `jobs`, which is then detached, or one of `stopping`, which is then removed from
+        there. In both cases, the caller must report its final outcome. The result is None if the attempt is in neither,
+        because the pool has already taken it back or reported it.
+        """
         self._slots.release(slot)
         if (job := self.jobs.get(slot)) is not None:
             self.detach(job)
@@ -356,7 +370,11 @@ class Worker(ABC):
             self._transmit(messages)
 
     def _queue_limits(self) -> None:
-        """Put new thread limits at the front of the unsent messages, if the worker needs them."""
+        """Put new thread limits at the front of the unsent messages, if the worker needs them.
+
+        A higher limit for synchronous attempts is always sent, and so is any change of the limit for steps. A lower
+        limit for attempts is sent only if the worker has prefetched ones, which it would otherwise start too early.
+        """
         # A stopping synchronous handler or step keeps its thread, so the worker needs another one in its place.
         occupied = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
         limit = self.thread_limit + occupied

@@ -84,7 +84,11 @@ class ActiveAttempts:
             self._async_slots.add(active.slot)
 
     def finish(self, message: AttemptFinished, *, batch: bool) -> None:
-        """Remove an attempt and send its outcome. If that cannot be encoded, send a failure without retries instead."""
+        """Remove an attempt and send its outcome. If that cannot be encoded, send a failure without retries instead.
+
+        This also disconnects the attempt's context from its log and closes its blob files. In a process that the
+        handler has forked, it exits instead, so that only the worker sends an outcome.
+        """
         self._peer.exit_if_in_forked_child()
         message.signalled = self._is_signalled()
         active = self._by_slot.pop(message.slot)
@@ -116,7 +120,10 @@ class ActiveAttempts:
         return self._state.is_abandoned(active.slot)
 
     def enter_call(self, active: ActiveAttempt) -> int:
-        """Record that the calling thread runs a synchronous handler or step. Return as `SharedState.enter` does."""
+        """Record that the calling thread runs a synchronous handler or step, for the peer and for an interruption.
+
+        Return the ID to pass to `leave`, or `ABANDONED` if the peer has requeued the attempt and the code must not run.
+        """
         channel = active.channel
         activity_id = self._state.enter(channel.slot, ActivityKind.CALL)
         channel.thread = threading.get_ident()

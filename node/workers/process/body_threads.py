@@ -30,7 +30,13 @@ class _StartedTurn(NamedTuple):
 
 
 class BodyThreads:
-    """Runs turns in order."""
+    """Runs turns in order. A *turn* is one run of a workflow's function, until it next waits.
+
+    Each thread is either running a turn or idle. While turns are queued, one idle thread is the *standby*: it watches
+    the latest turn, and starts the next one if that blocks or lasts too long. It waits on `_standby`, and the other
+    idle threads wait on `_idle`. Both conditions use `_lock`, which the callers of `_stand_by`, `_watch_running`,
+    `_begin_turn` and `_end_turn` must hold.
+    """
 
     def __init__(self, *, has_greenlets: bool = False) -> None:
         self._has_thread_clocks = hasattr(time, "pthread_getcpuclockid") and not has_greenlets
@@ -100,7 +106,11 @@ class BodyThreads:
             turn = self._take_next() or self._await_turn()
 
     def _take_next(self) -> TurnFunction | None:
-        """Take the next turn if no other thread has taken over. Otherwise count the calling thread as idle."""
+        """Take the next turn if no other thread has taken over. Otherwise count the calling thread as idle.
+
+        The calling thread has just finished a turn. Another thread has taken over if it started a later turn meanwhile,
+        and that turn has neither ended nor blocked.
+        """
         with self._lock:
             self._end_turn()
             if self._queue and self._latest_turn is None:
@@ -109,7 +119,11 @@ class BodyThreads:
             return None
 
     def _await_turn(self) -> TurnFunction | None:
-        """Wait as an idle thread until there is a turn for it. Return None if the thread should exit."""
+        """Wait as an idle thread until there is a turn for it. Return None if the thread should exit.
+
+        The caller has already been added to `_idle_count`, and this method removes it. The thread becomes the standby
+        if turns are queued and there is none. It exits if too many threads are idle, or after `IDLE_TIMEOUT_S`.
+        """
         with self._lock:
             try:
                 while True:
@@ -137,7 +151,12 @@ class BodyThreads:
         return bool(self._queue)
 
     def _watch_running(self, latest: _StartedTurn, timeout_s: float) -> None:
-        """Wait for a change. If `PATIENCE_S` passes without one, the turns that have used no CPU count as blocked."""
+        """Wait as the standby for up to `timeout_s`, and detect the turns that have blocked without `hand_over`.
+
+        A turn whose thread has used no CPU time during the wait is in a blocking call, such as `time.sleep`, and is
+        removed from `_running`. If that is the latest turn, the next one may start. The measurement is discarded if the
+        wait was shorter than `PATIENCE_S`, or if `latest` is no longer the latest turn.
+        """
         cpu_before_s = self._read_cpu_times()
         measured_at = time.monotonic() + PATIENCE_S
         self._standby.wait(timeout_s)

@@ -164,9 +164,11 @@ class AttemptChannel:
     # --- Log and progress ---
 
     def is_attributable(self) -> bool:
-        """Return whether the calling thread or asyncio task certainly works for the attempt's namespace.
+        """Return whether the output of the calling thread or asyncio task may be written to the attempt's log.
 
-        If the process has seen several namespaces, only the attempt's own threads and asyncio tasks do.
+        A background thread or task inherits the context of the attempt that started it, but may later work for others,
+        as that of a connection pool does. If the process has seen several namespaces, its output could reveal the data
+        of another one. Only the threads and tasks that run the handler, its body or its steps are then trusted.
         """
         if len(_seen_namespaces) < 2 or threading.get_ident() == self.thread:
             return True

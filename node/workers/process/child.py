@@ -174,7 +174,12 @@ class StopSignals:
 
 
 def main(socket_fd: int, memory_fd: int) -> None:
-    """Import the application, become the fork server if that is possible, and then run as a worker."""
+    """Import the application, become the fork server if that is possible, and then run as a worker.
+
+    The fork server stays inside `serve_forks`, which returns only in each worker that it forks. Such a worker has a
+    socket and a memory file of its own, so it greets the peer and reads an `InitWorker` again. If forking is disabled
+    or unsafe, this process becomes the worker itself.
+    """
     _prepare_process()
     connection = PeerConnection(socket_fd)
     os.set_inheritable(memory_fd, False)

@@ -77,7 +77,12 @@ class AttemptExecutor(ThreadPoolExecutor):
 
 
 def _create_greenlet_loop() -> asyncio.AbstractEventLoop:
-    """Create a loop for gevent, where it shares a thread, and thus `get_running_loop`, with those of workflows."""
+    """Create the worker's event loop for an application in which gevent has replaced the threads.
+
+    asyncio records one running loop for each thread of the OS. Under gevent, this loop and the loops of workflows are
+    all greenlets of one such thread. Other greenlets run while this loop waits in `select`, so it gives up its place as
+    the running loop for that time.
+    """
     selector: Any = selectors.DefaultSelector()
     select = selector.select
     other_loop = None

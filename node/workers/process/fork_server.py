@@ -96,7 +96,11 @@ def _fork_worker() -> int:
 
 
 def _become_reaper(server: int) -> None:
-    """Fork the worker, and return only in it."""
+    """Turn this child of the server into a reaper, and fork the worker from it. Return only in the worker.
+
+    The reaper waits for the worker, kills whatever the worker has left running, and exits. If it cannot fork, it exits
+    with the error number, which the peer sees as a worker that has ended during startup.
+    """
     os.setsid()  # A handler that signals its process group must not reach the other workers.
     reaper.adopt_descendants()
     try:

@@ -77,6 +77,7 @@ class Monitor:
             self.wake.set()
 
     def _run(self) -> None:
+        """Run the periodic checks and send a heartbeat, until `stop`. One pass through this loop is a *round*."""
         while not self._is_stopped:
             self.wake.clear()
             self._retire_if_needed()
@@ -137,7 +138,11 @@ class Monitor:
             self.peer.send(ThreadRefused(), batch=True)
 
     def _check_loop(self) -> None:
-        """Tell the peer where an asyncio task is blocking the event loop, so that it can name the place."""
+        """Tell the peer where an asyncio task is blocking the event loop, so that it can name the place.
+
+        A task that blocks the loop only to wait for a large value from the peer is not reported. Its activity gets a
+        new start time instead, which the peer takes for progress.
+        """
         now = time.monotonic()
         for activity in self.state.activities():
             if activity.kind != ActivityKind.LOOP:
@@ -156,7 +161,11 @@ class Monitor:
             self.wake.wait(lease_remaining_s if 0 < lease_remaining_s < interval_s else interval_s)
 
     def _choose_interval_s(self) -> float:
-        """Return the time until the next round. The monitor is idle after a whole round without any attempt."""
+        """Return the time until the next round, and update `_is_idle`.
+
+        The monitor is idle if the worker has no attempt, and none has arrived since the previous call. It polls quickly
+        while a handler is still to be interrupted, or a step is nearly due or stopping.
+        """
         # `_is_idle` is set before the attempts are read, so a new attempt either wakes the monitor or is seen here.
         self._is_idle = self._has_no_arrivals
         self._has_no_arrivals = True

@@ -70,7 +70,11 @@ class PeerLink:
         return number
 
     def await_response(self, number: int, request: RpcRequest, response: Future[RpcResponse]) -> RpcResponse:
-        """Block until the peer has answered a request from `send_request`, or until the request has timed out."""
+        """Block until the peer has answered a request from `send_request`, or until the request has timed out.
+
+        The thread is in `threads_awaiting_peer` meanwhile. A timeout is returned as `Unknown`, because the peer may
+        still apply the request.
+        """
         self._body_threads.hand_over()  # If the caller is a workflow's function, the others need not wait for it.
         thread = threading.get_ident()
         try:

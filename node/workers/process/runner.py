@@ -164,7 +164,12 @@ class AttemptRunner:
         self._monitor.start()
 
     def serve(self) -> None:
-        """Run the outbox hooks, or an isolated worker's handlers, until `StopWorker`. Then run the stop hooks."""
+        """Do the work of the worker's main thread until `StopWorker`, and then shut the worker down.
+
+        In an isolated worker, this thread runs the synchronous handlers. In a shared one, it runs the hooks for outbox
+        deliveries. Afterwards, it waits for the evicted workflows to unwind, runs the stop hooks in reverse order of
+        their registration, and closes the event loop.
+        """
         if self._mode.isolated:
             self._threads.serve()  # Only on the main thread can a signal end a handler's blocking call.
         while (delivery := self._deliveries.get()) is not None:
@@ -205,9 +210,10 @@ class AttemptRunner:
     # --- Which tasks the threads work for ---
 
     def _find_calling_task(self) -> str:
-        """Return the ID of a running task for which the calling thread may work, or "".
+        """Return the ID of a running task for which the calling thread may work, or "" if it works for none.
 
-        A client uses it to reject a wait for another task, with which handlers could occupy every worker.
+        A client calls this before it waits for a task's result, and refuses to wait inside a handler. Handlers that
+        wait for other tasks could occupy every thread, so that those tasks would never start.
         """
         # A context loses its recorder when its attempt ends.
         if (context := find_submitting_context()) is not None and context.recorder is not None:
@@ -316,7 +322,11 @@ class AttemptRunner:
     # --- Attempts ---
 
     def _begin(self, active: ActiveAttempt) -> bool:
-        """Start an attempt and return True, or hand it back if it was revoked or stopped while it was queued."""
+        """Record that an attempt starts now and return True, or finish it as not started and return False.
+
+        The attempt does not start if it was asked to stop while it was queued, if the worker is draining, or if the
+        peer has *revoked* it, which means taken it back in order to run it elsewhere.
+        """
         reason = active.context.peek_stop_reason()
         if not reason and (self._attempts.is_draining or not self._state.begin(active.slot)):
             reason = "no_free_thread"  # This worker starts no more attempts, or the peer has moved this one.
@@ -357,7 +367,11 @@ class AttemptRunner:
         self._attempts.leave(active.channel.activity_id)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
-        """Run an async handler in the current asyncio task, and send its outcome."""
+        """Run an async handler in the current asyncio task, and send its outcome.
+
+        The large values that the handler can read are fetched first. After a cancellation or timeout, the outcome waits
+        until the handler's calls of `asyncio.to_thread` have ended, so that a retry cannot overlap with them.
+        """
         slot, handler, context, channel = active
         if not self._begin(active):
             return
@@ -370,8 +384,9 @@ class AttemptRunner:
         outcome = await invoke_async_handler(handler, context)
         # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
         while context.cancelled.reason and self._loop.executor.has_calls(context):
-            # The cancellation has set `is_interrupted`, which keeps the monitor from interrupting the thread. The flag
-            # is therefore cleared until the monitor has announced that interruption.
+            # The monitor interrupts an attempt only while `is_interrupted` is false. Cancelling the asyncio task has
+            # set the flag without reaching the thread, so it is cleared here. Once the monitor has announced that it
+            # interrupts the thread, the flag is left alone, so that the thread gets only one exception.
             context.notifier.is_interrupted &= channel.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)
@@ -408,7 +423,11 @@ def _may_have_large_values(attempt: Attempt) -> bool:
 
 
 async def _prefetch(context: Context, channel: AttemptChannel) -> None:
-    """Wait for every large value that an async handler can read, because it would block the shared loop to do so."""
+    """Fetch every large value that an async handler can read, before the handler starts.
+
+    Reading a value is a synchronous call, which would block the shared event loop while the value is transferred from
+    another peer. The values that cannot be fetched are recorded in `context.unreadable_blobs`.
+    """
     attempt = context.assignment
     values = [attempt.args, *attempt.results.values(), *[checkpoint.state for checkpoint in attempt.checkpoints]]
     wanted = [blob for stored in values for blob in find_blobs(stored)]

@@ -88,7 +88,11 @@ class StepWatch:
         self._steps[step] = _Watched(step, active, due_at)
 
     def end(self, step: StepRun, outcome: AttemptOutcome) -> bool:
-        """Record the end of a step's function. Return False if the watch reports it later, after its threads."""
+        """Record that a step's function has ended, and return whether the caller should report the outcome now.
+
+        The result is False if work that the step has started is still running in another thread, such as a call of
+        `asyncio.to_thread` that was cancelled. `check` then reports the outcome when that work has ended.
+        """
         if _has_threads(step, outcome):
             if (watched := self._steps.get(step)) is not None:
                 watched.outcome = outcome
@@ -161,7 +165,11 @@ class StepWatch:
         return format_stack(add_awaiting_frames(task, frames))
 
     def _stop(self, watched: _Watched, now: float) -> None:
-        """Interrupt a step that was asked to stop, when it has had its time to do so by itself."""
+        """Interrupt a step that was asked to stop, when it has had its time to do so by itself.
+
+        Each check calls this method until the step ends, because a try to interrupt it may miss. If the worker may not
+        interrupt handlers, the method only checks whether the step is stuck.
+        """
         context = watched.step.context
         watched.stopped_at = min(watched.stopped_at, now)
         if now - watched.stopped_at < grace_s(context):

@@ -53,7 +53,11 @@ class AttemptStopper:
         return bool(self._to_interrupt)
 
     def stop(self, active: ActiveAttempt, reason: str) -> None:
-        """Report where a handler is, signal it, and let the monitor interrupt it later."""
+        """Send a handler's stack to the peer, set its cancellation signal, and let the monitor interrupt it later.
+
+        The stack is taken first, so that it shows where the handler was and not its cleanup. The peer reports the
+        attempt as stopping when it receives the stack. None is sent for an attempt that has not started.
+        """
         if active.channel.stopped_at:
             return  # It has been asked before, and keeps the first reason.
         active.channel.stopped_at = self.clock.now()
@@ -69,7 +73,12 @@ class AttemptStopper:
             self.wake_monitor.set()
 
     def give_up_stuck_steps(self) -> None:
-        """Let the peer kill this worker if nothing but stuck steps would be lost. Until then, their workflows go on."""
+        """Stop all attempts if each of them is a workflow that only waits for stuck steps.
+
+        A stuck step has ignored its timeout or cancellation, and ends only with its process. The peer kills the worker
+        once all of its attempts are stopping and stuck. While any attempt can still make progress, this method does
+        nothing, so that its work is not lost.
+        """
         running = [
             active
             for active in self.attempts.snapshot()
@@ -98,7 +107,10 @@ class AttemptStopper:
     # --- Interruption ---
 
     def interrupt_overdue(self) -> None:
-        """Try to interrupt each handler that has had its time to stop by itself. A try may miss, so this is polled."""
+        """Try to interrupt each handler that has had its time to stop by itself. A try may miss, so this is polled.
+
+        An attempt leaves `_to_interrupt` when it has finished, or when `Interrupted` has been announced and raised.
+        """
         now = self.clock.now()
         for slot, active in list(self._to_interrupt.items()):
             notifier = active.context.notifier

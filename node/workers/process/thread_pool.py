@@ -22,7 +22,10 @@ Job = Callable[[], None]
 
 class ThreadPool:
     def __init__(self, min_threads: int, *, start_threads: bool = True) -> None:
-        """Create a pool that calls `run` for each job. Without `start_threads`, only callers of `serve` run jobs."""
+        """Create a pool without threads. It starts them on demand, and keeps up to `min_threads` when they are idle.
+
+        Without `start_threads`, it never starts one, and only the callers of `serve` run jobs.
+        """
         self._min_threads = min_threads
         self._start_threads = start_threads
         self._lock = threading.Lock()
@@ -115,7 +118,11 @@ class ThreadPool:
             self._running[queue] -= 1
 
     def _wait(self, wake: threading.Lock) -> bool:
-        """Release the pool's lock and wait to be woken. Return False if the thread should exit instead."""
+        """Release the pool's lock and wait to be woken. Return False if the thread should exit instead.
+
+        `wake` is the calling thread's own lock, which serves as a signal: it is normally held, and `_wake_one` or
+        `close` releases it to wake the thread. The pool's lock is held again when this method returns.
+        """
         timeout_s = IDLE_TIMEOUT_S if self._threads > self._min_threads else -1
         self._idle.append(wake)
         self._lock.release()

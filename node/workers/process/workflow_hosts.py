@@ -231,7 +231,11 @@ class WorkflowHost:
         self.execution.evict()
 
     def stop_unwinding(self, *, may_interrupt: bool) -> bool:
-        """Report and interrupt an evicted function that runs the application's code. Return whether it does."""
+        """Log and try to interrupt an evicted function that has been unwinding for too long, for example in `finally`.
+
+        Return False if no thread is in the function's code, so that it is not at fault. Once a thread has been found
+        there, this and all later calls return True. The caller repeats the call, because a try to interrupt may miss.
+        """
         context = self.execution.context
         greenlet = self._active.channel.greenlet
         blocked = self._hosts.blocked_threads
@@ -247,7 +251,11 @@ class WorkflowHost:
         return True
 
     def find_busy_task(self) -> "asyncio.Task[Any] | None":
-        """Return the task that keeps the attempt from ending: a branch that never waits, or else the oldest step."""
+        """Return the asyncio task whose stack best shows why the attempt does not end, or None if there is none.
+
+        If the function is executing, that is a branch which is not awaiting anything, as in an endless loop. Otherwise
+        it is the oldest running async step, or else the main task of the body.
+        """
         body = self.execution.context.workflow
         thread = self.execution.thread
         assert isinstance(body, Body)
@@ -285,12 +293,20 @@ class WorkflowHost:
         self._continue(self._turn.end())
 
     def _on_function_ended(self) -> None:
+        """Add the memory of the ended execution to the estimate that triggers a garbage collection.
+
+        An evicted execution counts with its whole size, and one that has ended in an attempt only with its values.
+        """
         was_evicted = self in self._hosts.unwinding
         self._hosts.unwinding.discard(self)
         self._hosts.garbage_bytes += self.execution.size_bytes if was_evicted else self.execution.values_bytes
 
     def block(self, timeout_s: float | None) -> None:
-        """Wait on the function's own thread for an event or for `timeout_s`, as a synchronous call must."""
+        """Wait on the function's own thread for an event or for `timeout_s`, as a synchronous call must.
+
+        The thread gives up the turn meanwhile, and has it again when this method returns. It does not count as
+        executing the attempt while it waits, and the queued turns of other workflows go to another thread.
+        """
         if not self._turn.block():
             return  # An event has already arrived.
         thread = threading.get_ident()
@@ -372,7 +388,11 @@ class WorkflowHost:
         self._attempts.leave(activity_id)
 
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
-        """Report an outcome and, if possible, write it from this thread, which saves waking the function."""
+        """Pass a step's outcome to the execution and, if the function waits, send the journal write from this thread.
+
+        Only the thread that has the *turn* may change the execution. By borrowing it, the step's thread saves waking
+        the function's thread only to send the write. If nothing was sent, the function is woken after all.
+        """
         if not self._steps.end(step, outcome):
             return  # A thread of the step is still running, and `StepWatch` reports the outcome when it has ended.
         has_turn = self._turn.borrow()  # This comes first, because the report would otherwise wake the function.

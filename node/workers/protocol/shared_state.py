@@ -200,7 +200,11 @@ class SharedState:
             self._free_ids.append(activity_id)
 
     def renew(self, activity: Activity) -> None:
-        """Record that an activity has made progress, so that its age begins anew."""
+        """Record that an activity has made progress, so that its age begins anew.
+
+        The peer considers the event loop blocked if it sees the same activity twice. A new `since` makes it another
+        one.
+        """
         for activity_id, each in self._read_table().items():
             if each == activity:
                 self._values[_FIRST_SINCE + _ENTRY_VALUES * activity_id] = time.monotonic()
