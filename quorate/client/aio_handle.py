@@ -37,6 +37,7 @@ class _InfoFuture(asyncio.Future[TaskInfo]):
         super().add_done_callback(self._futures.discard)
 
     def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
+        """Add a callback, and make the client keep this future alive until it is done or has no callback left."""
         # `context or copy_context()` would replace an empty context, and its task would lose the variables it sets.
         super().add_done_callback(fn, context=copy_context() if context is None else context)
         self._callback_count += 1
@@ -173,8 +174,9 @@ class AsyncHandle(HandleBase[R]):
                     self._ended_info = await self._core.wait_directly(self.id, None, is_submitter=bool(self.key))
                 if self._ended_info:
                     return self._ended_info
-                # The future is shared, so one caller's cancellation must not affect the others. Newer versions of
-                # `shield` would leave a callback behind, which keeps the client polling.
+                # All callers of this handle share the future, so one caller's cancellation must not cancel it.
+                # `asyncio.wait` ensures that. `asyncio.shield` would too, but in Python 3.14 it leaves its callback on
+                # the future after a timeout, which would keep the client polling.
                 if not (future := self.future()).done():
                     await asyncio.wait([future])
                 return future.result()

@@ -113,11 +113,11 @@ class HandleBase(HasOutput[R]):
         """
         self._converter = converter
         self._ended_info: TaskInfo | None = None
-        """The finished task."""
+        """The cached outcome: the task as it was when the handle saw it finish, or None until then."""
         self._future: Any = None
         """The future of the background poll for the result, once a caller has needed one."""
         self._future_pid = 0
-        """The process that resolves `_future`, or 0 if the next wait needs a new future."""
+        """The ID of the process that resolves `_future`. If it is 0 or that of a parent, a new future is needed."""
         self._batch: Sequence[weakref.ref[Any]] = ()
         """The handles that were submitted together with this one, and share its poll."""
         self._pipelined_task: PendingTask | None = None
@@ -171,7 +171,11 @@ class HandleBase(HasOutput[R]):
         return handles
 
     def _take_batch(self) -> list[Self]:
-        """Return this handle and, on the first call, the others of its batch that exist and were accepted."""
+        """Return the handles to poll for together: this one, and the others that were submitted in the same batch.
+
+        Handles that the application has discarded, and pipelined tasks without an ID, are left out. The handle then
+        forgets its batch, so a later call returns only the handle itself.
+        """
         batch = self._batch
         self._batch = ()
         # A dead reference gives None, and a pipeline can mix the handles of blocking and async clients.
@@ -191,9 +195,10 @@ class HandleBase(HasOutput[R]):
         return self._has_failure() and not core.transport.backend.is_closed
 
     def _find_details(self, core: ClientCore) -> TaskInfo | None:
-        """Return the finished task, unless it lacks its arguments and the client can request them.
+        """Return the cached finished task, or None if the caller must request the task from the cluster.
 
-        A peer omits large arguments when it pushes a result.
+        That is also necessary if a peer has pushed the result without its large arguments. A closed client cannot
+        request anything, so it returns such an incomplete task.
         """
         ended = self._find_ended()
         lacks_args = ended is not None and ended.state is State.SUCCEEDED and ended.args is None
@@ -238,10 +243,12 @@ class HandleBase(HasOutput[R]):
         return self._ended_info
 
     def _can_wait_directly(self, timeout_s: float | None) -> bool:
-        """Return whether to wait with a request of its own, instead of a shared poll in the background.
+        """Return whether to wait with a request from the calling thread or task, instead of a poll in the background.
 
-        A handle uses the shared poll if that is already running or serves its whole batch. So does a short wait,
-        because the poll outlasts the timeout, and a caller who repeats the wait then eventually succeeds.
+        A direct wait is cheaper, but ends with the caller's timeout. It is not used if the outcome is cached, if a
+        background poll is already running, or if one poll can serve the handle's whole batch. Nor is it used for a
+        timeout below `MIN_DIRECT_WAIT_S`: a loop over `result(0.001)` might never receive a response, whereas a
+        background poll continues between the calls.
         """
         is_long = timeout_s is None or timeout_s >= MIN_DIRECT_WAIT_S
         return self._needs_watch() and is_long and self._ended_info is None and not self._batch

@@ -46,9 +46,10 @@ async def send_with_blobs(
 async def _upload(
     transport: HttpTransport, blobs: Mapping[BlobId, bytes], accept: str | None
 ) -> RequestRejectedError | None:
-    """Upload blobs. If the cluster has no room for one, return that error instead of raising it.
+    """Upload blobs, and return None. If a quota or a limit rejects one, return that error instead of raising it.
 
-    The request may repeat one that the cluster has already accepted, and then succeeds without the upload.
+    The caller then still sends its request. That request may repeat one that the cluster has already accepted, and then
+    succeeds by its idempotency key without the blobs.
     """
     for blob, content in blobs.items():
         query = {"namespace": namespace_of(blob), "accept": accept}
@@ -76,9 +77,11 @@ async def load_result(transport: HttpTransport, info: TaskInfo, timeout_s: float
 
 
 async def load_awaited(transport: HttpTransport, task: str, data: Any, timeout_s: float | None) -> Any:
-    """Like `load_value`, for the outcome of a wait for `task`. During an outage, keep waiting for up to `timeout_s`.
+    """Like `load_value`, for a result or reply that the caller has waited for. The download survives one outage.
 
-    The download is repeated only once, when the cluster responds again, because all copies of the value may be lost.
+    If the download fails as it would in an outage, this reads `task` until the cluster responds again, for up to
+    `timeout_s`, and then downloads once more. It does not keep repeating the download itself, which would never succeed
+    if all copies of the value have been lost.
     """
     deadline = transport.backend.deadline_after(timeout_s)
     try:

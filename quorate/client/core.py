@@ -152,7 +152,11 @@ class ClientCore:
 
     @asynccontextmanager
     async def prepare_async(self, tasks: Iterable[Mapping[str, Any]]) -> AsyncIterator[PreparedTasks]:
-        """Like `prepare`, for a block in one of the client's coroutines, which must not run the middleware itself."""
+        """Like `prepare`, for use inside one of the client's coroutines.
+
+        The middleware is application code, which may block or use the client. It is therefore entered and exited
+        through `backend.call`, which releases the lock of a blocking client meanwhile.
+        """
         manager = self.prepare(tasks)
         prepared = await self.backend.call(manager.__enter__)
         try:
@@ -163,7 +167,11 @@ class ClientCore:
         await self.backend.call(partial(manager.__exit__, None, None, None))
 
     async def submit(self, prepared: PreparedTasks, *, is_atomic: bool) -> list[str]:
-        """Submit tasks and return their IDs in order. An atomic batch that is too large is streamed instead."""
+        """Submit tasks and return their IDs in order.
+
+        With `is_atomic`, the cluster accepts all tasks or none, provided that they fit in one request. Otherwise, they
+        are sent in several batches, and an error can leave some of them submitted.
+        """
         # A single task can share a request with concurrent calls.
         if len(prepared.bodies) == 1 and is_atomic:
             if "update" in prepared.tasks[0]:  # A handler may not wait for the reply, so it must not send the update.
@@ -232,7 +240,11 @@ class ClientCore:
         return submission
 
     async def fetch_result(self, submission: Submission) -> TaskInfo:
-        """Wait for the task of a `run` call. No error may suggest that the call had no effect."""
+        """Wait for the task that `client.run` has submitted, and return it with its large values downloaded.
+
+        The task exists by now, so an error that would normally mean "nothing was submitted" is raised as
+        `OutcomeUnknownError` instead.
+        """
         try:
             ended = submission.ended or await self.wait(submission.id)
             return await load_result(self.transport, ended)
@@ -274,10 +286,12 @@ class ClientCore:
             self._direct_waits -= 1
 
     async def _poll_replica(self, task: str) -> TaskInfo | None:
-        """Wait briefly for a success that a peer could have pushed, which needs no confirmation from the leader.
+        """Wait briefly for a task with a stale read, and return it only if it has certainly succeeded.
 
-        Any other answer returns None, because it may be outdated: a failed task may have been retried, a task that may
-        run in a partition may have another result, and a lagging peer may not know the task or its purge.
+        A stale read is cheaper, because the peer answers from its own state without consulting a quorum. For any other
+        answer, this returns None and the caller makes a linearizable read. A failure may be outdated, because the task
+        may have been retried. A task with `partition` options may also have run on the other side of a partition, with
+        another result. And a lagging peer may not know yet that the task exists, or that it was purged.
         """
         query = {"wait": format_seconds(REPLICA_POLL_S), "consistency": "stale"}
         try:
@@ -294,9 +308,10 @@ class ClientCore:
     async def signal(
         self, task: str, signal: TypedSignal[Any] | str, value: Any, key: str, *, is_submitter: bool = False
     ) -> TaskInfo:
-        """Send a signal. For a caller that has submitted the workflow (`is_submitter`), also ask for its pushed result.
+        """Send a signal, and return the workflow. Log the cluster's warnings if the signal was given as a name.
 
-        The channel that carried the submission may have been replaced while the workflow waited.
+        If the caller has submitted the workflow (`is_submitter`), the request also asks the peer to push the workflow's
+        result. The submission asked for that too, but its channel may have been replaced while the workflow waited.
         """
         key = key or self.backend.new_key()
         info = await send_signal(self.transport, SIGNAL, task, build_signal(signal, value), key=key, watch=is_submitter)
@@ -364,9 +379,10 @@ class ClientCore:
 
 
 def _rank_error(error: Exception) -> int:
-    """Order the errors of a batch by which to raise: an unknown outcome, then an outage, then a rejection.
+    """Rank the errors of a batch. The lowest is raised: an unknown outcome, else an outage, else a rejection.
 
-    A rejection tells the caller that all earlier tasks were accepted, which would be untrue beside the other errors.
+    A permanent rejection tells the caller that all earlier tasks were accepted. That may be untrue if another task of
+    the batch has one of the other errors, so those take precedence.
     """
     if isinstance(error, OutcomeUnknownError):
         return 0

@@ -127,10 +127,14 @@ def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
     """Return the client of the Quorate backend in Django's `TASKS` setting, if there is one."""
     # Django 6 sets `TASKS` by default, and an older project may use the name for something else.
     backends = getattr(find_django_settings(), "TASKS", None)
+    # Django 6 sets `TASKS` by default, and an older project may use the name for something else. The setting therefore
+    # counts only if it is a mapping whose entries name a `BACKEND`.
     if not isinstance(backends, Mapping) or "BACKEND" not in str(backends):
         return None
+    # Django imports a backend only when it is first used, so the modules are imported here. If one of them is Quorate's
+    # backend, its import sets `_django_finder`.
     for backend in backends.values():
-        if _django_finder is None:  # Django imports a backend only when it is first used.
+        if _django_finder is None:
             with LAZY_IMPORT_LOCK:
                 importlib.import_module(backend["BACKEND"].rpartition(".")[0])
     return None if _django_finder is None else _django_finder()
@@ -176,7 +180,9 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
         return AsyncTransactionalHandle(handle)
     if (pipeline := find_pipeline(is_async=True)) is None:
         return ThreadedHandle(await _submit_in_thread(client, request))
-    await asyncio.sleep(0)  # If the sender's thread keeps up, nothing else in the block lets the event loop run.
+    # A pipelined submission waits only if the pipeline is full. Without this pause, a loop of submissions could
+    # therefore keep all other asyncio tasks from running.
+    await asyncio.sleep(0)
 
     async def run_in_thread(operation: Operation) -> None:
         await call_in_thread(runner, lambda: runner.run(operation))

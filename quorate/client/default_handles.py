@@ -77,7 +77,12 @@ class ThreadedHandle(AsyncHandle[T]):
         return False  # A poll of its own would need a thread.
 
     def _needs_watch(self) -> bool:
-        """Also start again if the blocking handle's future has changed, or the caller is on another event loop."""
+        """Return whether this handle needs a new asyncio future.
+
+        Its future copies the outcome of `_source`, the blocking handle's future. In addition to the cases of the base
+        class, it is outdated if the blocking handle has or needs a newer future, or if it belongs to another event
+        loop.
+        """
         is_outdated = super()._needs_watch() or self._source is not self._handle._future or self._handle._needs_watch()
         return is_outdated or self._future.get_loop() is not asyncio.get_running_loop()
 

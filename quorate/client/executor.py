@@ -87,8 +87,14 @@ class TaskFuture(Future[R]):
             self.set_exception(error)
 
     def _update(self, info: TaskInfo) -> None:
-        """Advance the future to the state of the task. Several threads may do this at the same time."""
-        # A claim that a peer withdrew before the handler ran counts as an attempt, but leaves no start time.
+        """Advance the future to the state of the task. Several threads may do this at the same time.
+
+        A task that was cancelled before it started cancels the future. Any other finished task sets its result, which
+        may have to be downloaded first, or its exception. `InvalidStateError` means that another thread has already
+        done so.
+        """
+        # `attempt == 1` does not show that the handler has run, because a peer may have withdrawn its claim before
+        # that. Such a claim counts as an attempt, but leaves no start time.
         has_started = info.started_at is not None or info.attempt > 1
         if info.state is State.CANCELLED and not has_started:
             super().cancel()  # Unlike `self.cancel`, this sends no request.
@@ -103,7 +109,11 @@ class TaskFuture(Future[R]):
                 self.set_exception(failure)
 
     def _leave_pending(self) -> None:
-        """Mark the future as running, or tell `wait` and `as_completed` that it is cancelled."""
+        """Call `set_running_or_notify_cancel`, which a standard future allows only once, unless that has been done.
+
+        It marks the future as running. If the future has been cancelled, it wakes `concurrent.futures.wait` and
+        `as_completed` instead.
+        """
         with self._lock:
             if self._is_pending:
                 self.set_running_or_notify_cancel()

@@ -105,12 +105,15 @@ class Pipeline:
                 await task.run(task.wait)
 
     def iter_unsettled(self, error: BaseException | None) -> Iterator[PendingTask]:
-        """Yield the oldest unsettled task, for which the caller must wait, until none is left.
+        """Yield the oldest task whose outcome is not known yet, until there is none. The caller must wait for each.
 
-        Settled tasks are finished on the way. If `error`, the exception that ends the block, is an interruption such as
-        Ctrl-C or a cancellation, nothing is yielded.
+        Before each step, the tasks whose outcomes are known are passed to `_finish_oldest`. `error` is the exception
+        that is ending the block, if any. After an interruption such as Ctrl-C or a cancellation, nothing is yielded, so
+        that the block ends without waiting.
         """
-        if self._owner is None or self._owner[0] != os.getpid():  # The parent of a forked process reports its tasks.
+        # In a child that was forked inside the block, the tasks belong to the parent, which waits for them and reports
+        # them.
+        if self._owner is None or self._owner[0] != os.getpid():
             self._pending.clear()
             self._failures.clear()
         while self._finish_settled() and not _is_interruption(error):
@@ -188,7 +191,11 @@ class Pipeline:
         self._close(error)
 
     def _finish_oldest(self, error: Exception | None) -> None:
-        """Remove the oldest pending task, exit its middleware with its outcome, and record a failure."""
+        """Remove the oldest pending task, and exit its submit middleware with `error` (None if it was accepted).
+
+        A failure, including one that the middleware raises on exit, is kept for the end of the block. It also stops the
+        pipeline if it indicates an outage, or if the kept failures have reached their limits.
+        """
         task = self._pending.popleft()
         self._pending_bytes -= task.submission.size_bytes
         try:
@@ -207,7 +214,11 @@ class Pipeline:
             task.submission.blobs = {}
 
     def _close(self, error: BaseException | None) -> None:
-        """Withdraw the unsent tasks, and report all failures. `error` is the exception that ended the block."""
+        """End the block: withdraw the tasks that have not been sent, and raise `PipelineError` if any task has failed.
+
+        `error` is the exception that ended the block, if any. Tasks are still pending here only if the block or its
+        final wait was interrupted. Those that were sent but not answered are reported with an unknown outcome.
+        """
         with suppress(ValueError):  # A block in a generator may end in another context.
             ACTIVE.reset(self._token)
         self._owner = 0, None

@@ -64,7 +64,7 @@ class BlockingRunner:
         return self._drive(operation(self.core))
 
     def call(self, function: Callable[[], None]) -> None:
-        """Call a function that uses the core without waiting. This call does not block."""
+        """Call a function that uses the core and never waits. It runs under the backend's lock, like any operation."""
 
         async def call(_: ClientCore) -> None:
             function()
@@ -128,6 +128,7 @@ def _close(core: ClientCore, backend: BlockingBackend) -> None:
         finally:
             backend.is_closed = True
 
+    # In a forked child, this first gives up the parent's sessions, so that closing does not release the parent's locks.
     core.detect_fork()
     try:
         backend.run(close())

@@ -93,7 +93,13 @@ class Submission:
             self.settled.set()
 
     def _choose_error(self, error: Exception | None) -> Exception:
-        """Return the final error of an unconfirmed task. It must not deny an effect that the task may have had."""
+        """Return the error to report for a task that the cluster has not confirmed.
+
+        `error` has ended the attempts, or is None if they ran out of time or were cancelled. A caller takes a rejection
+        or a connection error to mean that the task does not exist. If an earlier attempt may have created it
+        (`is_in_doubt`), the result is therefore `OutcomeUnknownError`, unless a peer has looked up the idempotency key
+        and then rejected the task permanently.
+        """
         if self.is_in_doubt and isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
             # For example, a revoked token is rejected before the peer looks up the idempotency key.
             return OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
@@ -168,7 +174,8 @@ class Batch:
         deadline = backend.now() + self.transport.timeout_s
         pending = self.submissions
         while True:
-            # A line may refer to an earlier one by name, so such a batch is always sent in full.
+            # A task can name an earlier one by its `ref`, which the cluster resolves only within one request. A batch
+            # with refs is therefore resent in full. Idempotency keys keep its accepted tasks from being created twice.
             await self._attempt(self.submissions if self._has_refs else pending, deadline)
             has_progressed = any(submission.id for submission in pending)
             pending = [submission for submission in pending if not submission.is_settled]
@@ -185,7 +192,12 @@ class Batch:
             submission.settle()
 
     async def _attempt(self, sent: Sequence[Submission], deadline: float) -> None:
-        """Send some of the tasks in one request, and record the answer for each."""
+        """Send some of the tasks in one request, and record the answer for each.
+
+        Afterwards, the accepted and the permanently rejected tasks are settled. The others remain unsettled, so that
+        `send` retries them. With `wait_s`, the response is streamed, and continues with the results of tasks as they
+        finish.
+        """
         self._unanswered = dict(enumerate(sent, 1))
         """The tasks of the current request that have no response line yet, by line number."""
         self._retryable: list[RejectedLineInfo] = []
@@ -195,7 +207,9 @@ class Batch:
         body = b"\n".join([submission.body for submission in sent]) + b"\n"
         request = build_submission(body, sent[0].namespace, self.wait_s, NDJSON)._replace(deadline=deadline)
         response = await self.transport.send(request, is_streamed=self.wait_s > 0)
-        for submission in sent:  # This must precede the lines, because a rejection settles its task at once.
+        # The transport may have retried the request after an unanswered attempt. That must be recorded before the
+        # response lines are handled, because it determines which error a rejected task reports.
+        for submission in sent:
             submission.is_in_doubt |= response.follows_unanswered
         if self.wait_s:
             await self.transport.read_lines(request, response, self._on_lines)
@@ -207,7 +221,8 @@ class Batch:
         # The response ended without a line for these tasks, so the peer may have accepted them.
         for submission in self._unanswered.values():
             submission.is_in_doubt = True
-        # Another peer may be able to accept the tasks, unless a quota or a limit has rejected them.
+        # A 429 comes from a quota or a limit, which another peer would apply too. After any other temporary rejection,
+        # the retry should go to another peer.
         if any(line.status != HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
             _, pool = self.transport.router.route(request)
             pool.mark_failed(response.endpoint)
@@ -266,10 +281,11 @@ class _Lane:
         """Wakes the flusher when `unacknowledged` shrinks."""
 
     def is_busy(self, now: float) -> bool:
-        """Return whether a new submission has to wait for the acknowledgement of earlier ones.
+        """Return whether a new submission must be queued, because earlier ones have not been answered yet.
 
-        Pipelined tasks always wait, which keeps their order. Other calls wait only until `held_until`, after which the
-        lane forgets the unacknowledged ones.
+        In a pipeline, one unanswered task is enough, which keeps the tasks in order. In other lanes, it takes
+        `MAX_UNACKNOWLEDGED` of them, and they count only until `held_until`. After that time, this method clears
+        `unacknowledged`, so that a slow request does not delay other callers.
         """
         if self.is_ordered:
             return bool(self.unacknowledged)
@@ -303,7 +319,11 @@ class _Lane:
 
 
 def _goes_alone(submission: Submission) -> bool:
-    """Return whether a task has a `ref`, to which no other task may refer, or blobs to upload first."""
+    """Return whether a task needs a request of its own.
+
+    That is so if it has blobs to upload first, or a `ref`. A ref is a name that is valid within one request, so the
+    tasks of other callers in a shared request could refer to it by accident.
+    """
     return submission.has_ref or bool(submission.blobs)
 
 
@@ -315,7 +335,11 @@ class Sender:
         self._backend = transport.backend
         self._lanes: dict[tuple[str, Mode], _Lane] = {}
         self._force_batching_until = 0.0
-        """The callers of a batch tend to return together, so until this time the first of them does not go alone."""
+        """Until this time, a call is queued even if its lane is idle.
+
+        The callers of a batch return together and tend to submit again together. The first of them would otherwise find
+        the lane idle, and send a request for its task alone.
+        """
 
     async def submit(self, submission: Submission, mode: Mode) -> None:
         """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once.
@@ -398,7 +422,10 @@ class Sender:
             lane.fail_queue("the client's background task was cancelled")
 
     def _acknowledge(self, lane: _Lane, batch: Sequence[Submission]) -> None:
-        """Record that a peer has answered for some submissions. Wake the flusher, or discard an idle lane."""
+        """Record that some submissions no longer delay their lane, because they were answered or have failed.
+
+        This wakes the lane's flusher, or discards the lane if it has become idle. It may be called twice for one batch.
+        """
         lane.unacknowledged.difference_update(batch)
         # The callers of a batch tend to submit again together, so the first of them must not be sent alone.
         if len(batch) > 1 and not lane.is_ordered:
@@ -409,7 +436,12 @@ class Sender:
             del self._lanes[lane.key]
 
     async def _flush(self, lane: _Lane) -> None:
-        """Send the next batch of a lane as soon as it is its turn, and settle all its submissions."""
+        """Send the next batch of a lane as soon as it is its turn, and settle all its submissions.
+
+        This is the lane's flusher only until it has taken its batch. It then starts a new flusher for the rest of the
+        queue. In a pipeline, a batch that fails for any reason other than a permanent rejection also fails all queued
+        tasks.
+        """
         while lane.is_busy(now := self._backend.now()):
             lane.acknowledged.clear()
             hold_s = None if lane.is_ordered else lane.held_until - now
@@ -430,7 +462,9 @@ class Sender:
         finally:
             del lane.in_flight[task]
             for submission in batch:
-                submission.is_in_doubt = True  # Only a cancellation leaves a submission unsettled.
+                # Only a cancellation leaves a submission unsettled here, and its request may have been sent. These two
+                # lines do not change the outcome of a settled one.
+                submission.is_in_doubt = True
                 submission.settle()
             has_timed_out = any(submission.error and not is_permanent(submission.error) for submission in batch)
             if lane.is_ordered and has_timed_out:  # Later tasks must not overtake these.
@@ -438,9 +472,15 @@ class Sender:
             self._acknowledge(lane, batch)
 
     async def _send(self, lane: _Lane, batch: list[Submission]) -> None:
-        """Send a batch in one request if possible, and otherwise send its tasks one at a time."""
+        """Send a batch in one request if possible, and otherwise send its tasks one at a time.
+
+        The tasks are also sent one at a time if their shared request is permanently rejected as a whole. The permanent
+        rejection of one task settles only that task. Any other error is raised, and `_flush` settles the remaining
+        tasks with it.
+        """
         if len(batch) > 1:
-            # An ordered lane continues only after the batch's retries, so `_flush` acknowledges it.
+            # Other lanes continue as soon as a peer has answered for every task. A pipeline must also wait for the
+            # retries of this batch, or later tasks would overtake them, so `_flush` acknowledges it at the end.
             acknowledge = (lambda: None) if lane.is_ordered else partial(self._acknowledge, lane, batch)
             try:
                 await Batch(self._transport, batch, lane.wait_s, acknowledge, is_bulk=lane.is_ordered).send()

@@ -117,7 +117,8 @@ class UpdateCall:
             raise UpdateRejectedError(info.task, info.name, info.message)
         if info.state in NO_REPLY_ERRORS:
             raise NO_REPLY_ERRORS[info.state](info.task, info.message)
-        if info.state != "replied":  # No other state tells what has become of the update.
+        # The remaining states do not show whether the workflow has handled the update.
+        if info.state != "replied":
             raise OutcomeUnknownError(info.message)
         return decode_untyped(data) if isinstance(self._update, str) else self._update.decode_reply(data)
 

@@ -206,7 +206,12 @@ def _suppress_loss(leadership: GrantBase) -> Iterator[None]:
 
 @contextmanager
 def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> Iterator[None]:
-    """Cancel the current asyncio task while it still has time to clean up, and then raise `LeaseLostError`."""
+    """Cancel the current asyncio task if the lease is about to expire or has ended, and raise `LeaseLostError`.
+
+    A background task watches the lease. It cancels the block `cleanup_s` before the expiry, so that the block's cleanup
+    can finish before another instance takes over. On exit, the resulting `CancelledError` becomes `LeaseLostError` and
+    the leadership is marked as lost, unless something else has cancelled the task too.
+    """
     policy = settings.stop_policy()
     body = asyncio.current_task()
     assert body is not None, "`async with quorate.standby(...)` must be used from inside an asyncio task"

@@ -46,10 +46,13 @@ async def call_cancellably(runner: BlockingRunner, function: Callable[[Run], T])
 
 
 async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T:
-    """Call a method of a blocking client without blocking the event loop.
+    """Call a blocking function in a new daemon thread, with the caller's context variables, and return its result.
 
-    `asyncio.to_thread` is unsuitable: during an outage, the calls would occupy the application's small executor, and
-    a call that was cancelled would still delay the end of the loop and of the process.
+    Each event loop runs at most `MAX_THREADS` such calls at once. Cancelling the caller does not stop the function; use
+    `call_cancellably` for that.
+
+    `asyncio.to_thread` is unsuitable: during an outage, the calls would occupy the application's small executor, and a
+    call that was cancelled would still delay the end of the loop and of the process.
     """
     if runner.is_simulated:  # It takes only virtual time, and needs no thread.
         return function()
@@ -70,7 +73,9 @@ async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T
         _thread.start_new_thread(contextvars.copy_context().run, (call, source))
     except RuntimeError:  # Python 3.12 starts no threads in exit handlers.
         call(source)
-    await asyncio.wait([outcome])  # Newer versions of `shield` log the error of a call that was cancelled.
+    # If the caller is cancelled, `asyncio.wait` leaves `outcome` pending, so the slot stays taken until the thread
+    # ends. `asyncio.shield` would too, but in newer Python versions it logs an error that the function raises later.
+    await asyncio.wait([outcome])
     try:
         return outcome.result()
     finally:
@@ -78,7 +83,11 @@ async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T
 
 
 def follow(source: Future[T]) -> "asyncio.Future[T]":
-    """Like `asyncio.wrap_future`, but the loop may end first, and the new future keeps `source` alive."""
+    """Return a future on the running event loop that receives the outcome of the thread-safe future `source`.
+
+    It differs from `asyncio.wrap_future` in that cancelling it does not cancel `source`, the loop may be closed before
+    `source` is done, and it keeps `source` alive.
+    """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
@@ -99,6 +108,7 @@ def follow(source: Future[T]) -> "asyncio.Future[T]":
             loop.call_soon_threadsafe(copy, done)
 
     future.add_done_callback(lambda _: source)  # The callback does nothing, but holds a reference to `source`.
-    # Unlike an application's callback, this one must not keep the client polling after the caller has stopped waiting.
+    # The future of a handle overrides `add_done_callback` to stay alive, and keep the client polling, until its task
+    # has finished. The base class's method avoids that, so the polling ends once the caller discards `future`.
     Future.add_done_callback(source, notify)
     return future

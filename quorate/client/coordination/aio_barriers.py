@@ -115,7 +115,12 @@ class AsyncBarrier(AsyncResource):
         return self._party or f"{self._core.owner()} {self._backend.process_id()}-{self._suffix}"
 
     async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, SessionResource]:
-        """Wait at the barrier. Return the completed round, and a session resource that the caller must detach."""
+        """Arrive at the barrier and wait for the other parties. Return the completed round and a session resource.
+
+        The resource keeps the session open, because the cluster treats a party whose session has ended as dead. The
+        caller must detach it when the party no longer takes part. After an error, this method detaches it, and
+        withdraws the arrival in the background if the cluster may have counted it.
+        """
         party = self._party_name()
         ttl_s = self._spec.ttl_s
         timeout_s = self._timeout_s if timeout_s is None else timeout_s

@@ -79,7 +79,11 @@ def _summarize(holders: Holders) -> dict[int | None, Any]:
 
 
 def _apply_event(event: LockEventInfo, holders: Holders) -> Holders:
-    """Return the holders after an event, which adds, updates or removes the holder with its fencing token."""
+    """Return the holders after an event, which adds, updates or removes the holder with its fencing token.
+
+    "granted" adds a holder, and "proclaimed" replaces its published value. The other known kinds mean that it has left.
+    An event lacks some fields of `HolderInfo`, which get placeholder values.
+    """
     others = [holder for holder in holders if holder.fence != event.fence]
     if event.kind not in ("granted", "proclaimed"):
         return tuple(others)

@@ -61,6 +61,7 @@ def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **argumen
     """Build the body of `POST /v1/tasks/bulk` from `BulkFilters` and the arguments of the action."""
     options = {name: filters[name] for name in _REQUEST_FIELDS if filters.get(name) not in (None, "")}
     selector = {name: value for name, value in filters.items() if name not in _REQUEST_FIELDS and value is not None}
+    # `from` is a keyword in Python, so the argument for this field has a trailing underscore.
     if (choice := arguments.pop("from_", None)) is not None:
         options["from"] = choice
     return {"action": action, "filter": selector, "limit": DEFAULT_LIMIT, **options, **arguments}

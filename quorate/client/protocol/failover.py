@@ -120,7 +120,7 @@ class EndpointPool:
         return self._configured + self._discovered
 
     def mark_healthy(self, endpoint: str) -> None:
-        """Move an endpoint to the front, unless the preferred endpoint is there."""
+        """Move an endpoint to the front, unless the endpoint that `prefer` has chosen is already there."""
         first = self.order[0]
         if first not in (endpoint, self._preferred) and endpoint in self.order:
             self.order = (endpoint, *(other for other in self.order if other != endpoint))
@@ -223,11 +223,15 @@ class Failover:
         return RequestAttempt(endpoint, pause_s, timeout_s + self.request.wait_s)
 
     def _choose_timeout_s(self, endpoint: str) -> float:
-        """Return how long an endpoint may take to receive and answer the request, apart from a long poll."""
+        """Return how long an endpoint may take to receive and answer the request, apart from a long poll.
+
+        The base is `PEER_TIMEOUT_S`, or the request's own `peer_timeout_s` if that is shorter. A large body gets
+        additional time, both for its upload and for the cluster to process it.
+        """
         # Double a short timeout after each failure, because the whole cluster may be slow.
         doublings = min(self._failures.get(endpoint, 0), 16)
         timeout_s: float = min(PEER_TIMEOUT_S, (self.request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doublings)
-        # The transport allows separate time for large values.
+        # Large values (`transfer_bytes`) do not count here, because `HttpTransport._send_to` adds time for them.
         size_bytes = max(0, len(self.request.body) - self.request.transfer_bytes)
         timeout_s += size_bytes / MIN_UPLOAD_BYTES_PER_S
         # A busy cluster needs longer for a large batch, and sending the batch again would only add to its load.
@@ -236,10 +240,11 @@ class Failover:
         return timeout_s
 
     def _list_shard_candidates(self, now: float) -> Sequence[str]:
-        """Return the peers of the request's shard while they are worth trying, and otherwise all endpoints.
+        """Return the endpoints to choose from: the peers of the request's shard, or all endpoints if those have failed.
 
-        A peer that has failed is left out, except for a few seconds after a peer of the shard has answered with an
-        error. The shard is then reachable, and may only be electing a leader.
+        Normally, each peer of the shard is tried once, and then the peers of other shards, which forward the request.
+        But if a peer of the shard has answered with an error, the shard is reachable and may only be electing a leader.
+        For `DIRECT_RETRY_S` after that answer, its peers are therefore retried even if they have failed.
         """
         candidates = [peer for peer in self.pool.order if peer in self.pool.direct]
         stays_with_shard = self._shard_only_until is not None and now < self._shard_only_until
@@ -263,7 +268,11 @@ class Failover:
         self._back_off(endpoint, now, 0.0)
 
     def on_no_response(self, endpoint: str, reason: str, now: float) -> None:
-        """Record that the request was sent, but the connection broke or timed out."""
+        """Record that the request was sent, but the connection broke or timed out.
+
+        The peer may have applied a write, so the request is in doubt from now on. A read has no effect, so it only
+        records a connection error. In both cases, the endpoint is not tried again until its backoff has ended.
+        """
         self._has_reached_peer = True
         polled_s = max(0.0, min(now - self._sent_at, self.request.wait_s))
         self.deadline += polled_s  # The time for which the peer was asked to wait does not count as a delay.
@@ -344,7 +353,11 @@ class Failover:
         return response.to_error()
 
     def _back_off(self, endpoint: str, now: float, retry_after_s: float) -> None:
-        """Count a failure of an endpoint, and set the time before which it is not tried again."""
+        """Count a failure of an endpoint, move it to the end of the pool, and set the time of its earliest retry.
+
+        The pause doubles with each failure up to `MAX_BACKOFF_S`, and a random 50 to 100 percent of it applies. It is
+        never shorter than `retry_after_s`, the value of the peer's `Retry-After` header.
+        """
         self.pool.mark_failed(endpoint)
         failures = self._failures[endpoint] = self._failures.get(endpoint, 0) + 1
         pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(failures - 1, 16))

@@ -114,8 +114,14 @@ class RequestOptions(TypedDict, total=False):
 def build_request(
     endpoint: Endpoint[Any], parameter: PathParameter = "", **options: Unpack[RequestOptions]
 ) -> ClientRequest:
-    """Build a request for an endpoint, with `parameter` in place of the placeholder in its path."""
-    # An untrusted ID must not be taken for an address, which would select a task by its key.
+    """Build a request for an endpoint, with `parameter` in place of the placeholder in its path.
+
+    This encodes the body, omits the fields and query parameters that have their defaults, and turns `key` into a
+    header. It also determines whether the request has large values (`transfer_bytes`) and whether a channel can carry
+    it (`fits_channel`).
+    """
+    # In these paths, a peer treats text with "=" as an address, which selects a task by its key. A task ID may be
+    # untrusted input, so such text raises `NotFoundError` unless Quorate itself has built it.
     if endpoint.path.startswith("/v1/tasks/{id}"):
         check_selector(parameter[0] if isinstance(parameter, tuple) else parameter)
     body = options.pop("body", b"{}" if endpoint.requests else b"")

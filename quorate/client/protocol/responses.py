@@ -34,7 +34,8 @@ def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
             listener(task.id)
         return make_task_error(task.id, msgspec.to_builtins(task.error) if task.error else {})
     if task.state is State.CANCELLED:
-        # Any other error belongs to an earlier attempt, and does not show where the task was cancelled.
+        # Only an error of the type "Cancelled" has the stack at which the task was cancelled. An error of any other
+        # type is left over from an earlier attempt that failed.
         stack = task.error.traceback if task.error and task.error.type == "Cancelled" else ""
         return TaskCancelledError(task.id, task.reason or "", stack or "")
     return None

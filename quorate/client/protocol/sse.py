@@ -44,6 +44,7 @@ class EventReader:
         return [event for block in blocks if (event := self._parse_event(block)) is not None]
 
     def _parse_event(self, block: bytes) -> Event | None:
+        """Parse the lines of one event, and record its ID in `last_id`. Return None if they contain no data."""
         kind = "message"
         data = []
         for line in block.decode("utf-8", "replace").split("\n"):

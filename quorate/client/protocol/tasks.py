@@ -226,7 +226,9 @@ def encode_tasks(tasks: Iterable[Mapping[str, Any]], blobs: PendingBlobs) -> lis
         try:
             request = convert_fields(task)
             line = _encode(request)
-            if has_marker(line, b"$result"):  # An argument may refer to the result of another task.
+            # A handle among the arguments is encoded as `{"$result": ...}`. `link_references` makes this task wait for
+            # those of the handles, and escapes ordinary data that merely looks like such a reference.
+            if has_marker(line, b"$result"):
                 request = link_references(request)
                 line = _encode(request)
             if len(line) > INLINE_BYTES:

@@ -122,7 +122,8 @@ class AsyncBulk(AsyncResource):
         # This action requires a priority, although a preview does not apply it.
         priority = 0 if action == "priority" else None
         body = build_bulk_request(action, filters, dry_run=True, priority=priority, from_=from_, accept=accept)
-        # Like a large transfer, a count may take as long as the peer keeps answering other requests.
+        # Counting may read the whole history. Declaring that as a large transfer makes the client wait for as long as
+        # the peer answers liveness checks, instead of applying its usual timeout.
         response = await self._transport.send(_build_request(_PREVIEW, body)._replace(transfer_bytes=HISTORY_BYTES))
         return _PREVIEW.decode_as(response.body, BulkPreviewInfo)
 
@@ -199,11 +200,15 @@ class AsyncBulk(AsyncResource):
         while progress.matched < limit:
             matched_before = progress.matched
             remainder = {"limit": limit - progress.matched, "cursor": progress.cursor or None}
+            # `peer_timeout_s=math.inf` removes the limit on the total duration of the response, which continues for as
+            # long as the action does. The transport still notices a peer that stays silent.
             request = _build_request(bulk_api.APPLY, {**body, **remainder})._replace(peer_timeout_s=math.inf)
             progress.stopped = "connection lost"  # The summary at the end of a complete response replaces this.
             await self._transport.long_poll(request, progress.on_lines)
             if progress.matched > matched_before:
-                progress_at = self._backend.now()  # The peer may have waited for a long time before it stopped.
+                # The timeout restarts at the end of a response that has reported tasks, however long that response
+                # took.
+                progress_at = self._backend.now()
             if progress.is_finished or self._backend.now() > progress_at + self._transport.timeout_s:
                 return progress.to_report()
             await self._backend.sleep(REOPEN_PAUSE_S)
@@ -250,7 +255,8 @@ class AsyncTaskMethods(AsyncResource):
             NoQuorumError: The count covers all shards, and one of them is unavailable.
         """
         query = {**build_query(filters), "limit": "1", "total": "true"}
-        # Like a large transfer, a count may take as long as the peer keeps answering other requests.
+        # Counting may read the whole history. Declaring that as a large transfer makes the client wait for as long as
+        # the peer answers liveness checks, instead of applying its usual timeout.
         page = await self._transport.call(tasks_api.LIST, query=query, transfer_bytes=HISTORY_BYTES)
         assert page.total is not None
         return page.total
@@ -285,7 +291,8 @@ class AsyncTaskMethods(AsyncResource):
             summaries = {summary.attempt: summary for summary in overview.attempts}
             previous = latest
             latest = max(summaries, default=latest)
-            # A workflow logs each line only once, so the attempts that have left its timeline matter too.
+            # The overview lists only the attempts that are still in the task's timeline. A replay does not log earlier
+            # lines again, so for a workflow, the attempts that have dropped out since the last overview are read too.
             unlisted = range(previous, latest) if overview.is_workflow else ()
             for number in sorted({*summaries, *unlisted}):
                 summary = summaries.get(number) or (await fetch(attempt=number, tail=0)).attempts[0]
@@ -300,7 +307,9 @@ class AsyncTaskMethods(AsyncResource):
                 is_usually_empty = overview.is_workflow and not attempt  # Most attempts of a workflow log nothing.
                 if part.status == "empty" and (may_still_log or is_usually_empty):
                     continue
-                if part.status not in ("available", statuses.get(number)):  # Each explanation is yielded once.
+                # A status such as "unreachable" explains why lines are missing. It is yielded only when it changes, and
+                # not again on every poll.
+                if part.status not in ("available", statuses.get(number)):
                     yield part
                 statuses[number] = part.status
             if not follow or overview.has_ended or (attempt is not None and not overview.attempts[0].running):

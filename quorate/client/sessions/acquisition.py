@@ -76,7 +76,11 @@ class Acquisition(SessionResource):
         self.settle(session_ended_error())
 
     def revoke(self) -> None:
-        """Record that an operator has forced a release. The cluster waits for this client to confirm it."""
+        """Record that an operator has forced the release of the lock, and fail a pending `acquire` call.
+
+        The holder must stop, so the lock counts as lost at once. But the cluster admits the next waiter only when this
+        client has released the lock or its lease has ended, so `awaits_release` makes `release` still send its request.
+        """
         self.has_ended = True
         self.awaits_release = True
         # Later keepalives still extend the session's lease, but must not extend that of this lock.
@@ -122,8 +126,8 @@ class Acquisition(SessionResource):
 
     def _abandon(self, error: BaseException) -> None:
         """End the acquisition after an error, and withdraw its request if the cluster may still have it."""
-        # After a transient error, an earlier try on another peer may have succeeded. A revoked lock also stays in the
-        # cluster until this client releases it.
+        # Only a definite refusal shows that the cluster has no record of the request. After any other error, an attempt
+        # may have reached a peer. A revoked lock also stays in the cluster until this client releases it.
         is_refused = isinstance(error, RequestRejectedError) and error.status in REFUSAL_STATUSES
         may_be_queued = self.awaits_release or not is_refused
         self.end()
@@ -132,9 +136,14 @@ class Acquisition(SessionResource):
             self.session.run_in_background(self._withdraw)
 
     async def _wait_for_grant(self) -> dict[str, int]:
-        """Return the fencing tokens once the batcher reports them, or raise the error that ends the wait."""
+        """Return the fencing tokens once the batcher reports them, or raise the error that ends the wait.
+
+        The cluster normally reports the caller's timeout itself. If that answer is more than `GRACE_S` late, and the
+        request is known to be queued behind a holder, this method raises the `ConflictError` and withdraws the request.
+        """
         await self._backend.wait(self._has_outcome, self.remaining_s + GRACE_S)
-        # If no peer has responded yet, the lock may be free. The transport then reports the outage instead.
+        # If no peer has confirmed that the request is queued, the lock may be free, and "held" would be a false report.
+        # The wait then continues below until the batcher delivers an answer or the error of the outage.
         if self._outcome is None and self._is_queued:
             self.settle(_conflict("held", f"timed out waiting for {self.spec}"))
             self.session.run_in_background(self._withdraw)
@@ -201,10 +210,13 @@ class Acquisition(SessionResource):
             self.session.unreleased.add(self.key)
 
     async def _release(self, name: str, fence: int) -> bool:
-        """Return whether the cluster has confirmed that this acquisition no longer holds the lock."""
+        """Release one lock. Return whether the cluster has confirmed that this acquisition no longer holds it.
+
+        A rejection is such a confirmation too, but shows that the lock was lost earlier, so it sets `was_lost`.
+        """
         body = ReleaseRequest(session=self.session.id, owner=self.owner, fence=fence, key=self.key)
-        # If a release succeeds but its response is lost, the retry is rejected. That must not be reported as a lost
-        # lock.
+        # If a release succeeds but its response is lost, the cluster rejects the retry. With `NOT_IDEMPOTENT`, the
+        # transport reports that as `OutcomeUnknownError`, so it is not mistaken for a lost lock.
         retry = RetrySafety.NOT_IDEMPOTENT
         try:
             await self.session.transport.call(locks_api.RELEASE, name, body=body, query=self.spec.query, retry=retry)
@@ -219,6 +231,8 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
     """Acquire the lock that `spec` describes, waiting up to `wait_s` seconds, or indefinitely if that is None.
 
     If the client's session expires during the wait, open a new session and rejoin the lock's wait queue at the back.
+
+    If the cluster reports that the session is in another shard than the lock, try once more with another session.
     """
     deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     has_changed_shard = False

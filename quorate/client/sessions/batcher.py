@@ -88,7 +88,11 @@ class AcquireBatcher:
             self._unanswered_request = self._transport.backend.spawn(self._run)
 
     async def _run(self) -> None:
-        """Send one batch of lock requests, and pass each result to the caller that is waiting for it."""
+        """Send one batch of lock requests, and pass each result to the caller that is waiting for it.
+
+        `_flush` has stored this background task in `_unanswered_request`. When the long poll ends or is cancelled, the
+        lock requests that still have no outcome are queued for the next batch.
+        """
         request = self._unanswered_request
         if request is None or request in self._requests:
             return  # Ctrl-C interrupted the `_flush` call that started this task

@@ -127,7 +127,10 @@ class KeepaliveSession:
         return math.inf if self._resources else self._idle_since + self.ttl_s * IDLE_TTLS
 
     def serves(self, namespace: str, ttl_s: float, renew_interval_s: float) -> bool:
-        """Return whether the session is live, is in the shard of `namespace`, and has this TTL and renewal interval."""
+        """Return whether a lock in `namespace` with this TTL and renewal interval can use this session.
+
+        The session must not have ended, must have the same timing, and must be in the same shard as the namespace.
+        """
         has_same_timing = ttl_s == self.ttl_s and renew_interval_s == self._renew_interval_s
         if self.has_ended or not has_same_timing or namespace in self.foreign_namespaces:
             return False
@@ -176,7 +179,9 @@ class KeepaliveSession:
     async def ensure_trusted(self) -> None:
         """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended.
 
-        This also repeats the releases that have failed, or a new acquisition would reenter one of those locks.
+        A renewal also repeats the releases that have failed (`unreleased`), so there is one even with a valid lease.
+        Locks are reentrant, and the owner's next acquisition would otherwise join the old grant and get its old fencing
+        token.
         """
         async with self._renew_lock:
             while not self.is_trusted or self.unreleased:  # a late response may carry an already expired lease
@@ -271,10 +276,14 @@ class KeepaliveSession:
                     await self.renew()
 
     async def _renew(self) -> None:
-        """Send one keepalive, and reconcile the locks if the cluster's count is unexpected.
+        """Send one keepalive. The caller must hold `_renew_lock`. Raise `NotFoundError` if the session has ended.
 
-        After a failed keepalive, a read of the session (the probe) must succeed first. A client that can send but not
-        receive would otherwise keep a lease alive that it cannot use, and no standby could take over.
+        After a failed keepalive, a read of the session (`probe`) must succeed before the next is sent. That applies
+        both to a later call and to the transport's retries within this call. A client that can send but not receive
+        would otherwise keep a lease alive that it cannot use, and no standby could take over.
+
+        Afterwards, `_reconcile` runs if a release has failed earlier, or if the cluster counts other locks than the
+        client.
         """
         probe = build_request(sessions_api.GET, self.id, peer_timeout_s=self._peer_timeout_s)
         try:
@@ -292,10 +301,10 @@ class KeepaliveSession:
             self.unreleased -= unreleased
 
     async def _send_keepalive(self, endpoint: Endpoint[SessionInfo], **options: Unpack[RequestOptions]) -> int:
-        """Open or renew the session, and return the number of locks that it holds or awaits in the cluster.
+        """Open or renew the session, extend `trusted_until`, and return the cluster's count of its locks and requests.
 
-        Locks that an operator has revoked, or that the cluster no longer lists, are marked before the lease is
-        extended.
+        A holder relies on its lock for as long as the lease is valid. The locks that an operator has revoked, or that
+        the cluster no longer lists, are therefore marked as lost before the lease is extended.
         """
         options["peer_timeout_s"] = self._peer_timeout_s
         sent_at = self._backend.lease_time()
@@ -315,7 +324,9 @@ class KeepaliveSession:
         Locks that only the client lists are marked as lost. Locks and requests that only the cluster lists are
         released.
         """
-        # Locks can be granted and released during the request, so both the earlier and the later list count.
+        # Other callers can acquire and release locks while the cluster's list is being fetched. A lock is therefore
+        # marked as lost only if the client held it both before and after the request, and an entry is withdrawn only if
+        # the client knew it at neither time.
         before = dict(self._resources)
         held = [resource for resource in before.values() if resource.fences]
         info = await self.transport.call(sessions_api.GET, self.id)

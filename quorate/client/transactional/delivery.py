@@ -83,10 +83,15 @@ class Round:
         self._rejected: set[str] = set()
 
     def deliver(self, ids: list[str]) -> None:
-        """Claim and send the given rows. An exception leaves them to a later round, once the claim has expired."""
+        """Claim the given rows, send them, and record their outcomes in the table.
+
+        No further row is started after an outage or once half of the claim's time has passed, which leaves the other
+        half for the requests in progress. The rows that were not tried are released for the next round. If this method
+        raises an exception, the rows stay claimed, and another round takes them when the claim has expired.
+        """
         halfway_ms = (self._claim.at_ms + self._claim.until_ms) // 2
         for number, row in enumerate(self._table.claim(ids, self._claim)):
-            # The rows that were started must finish before the claim expires. The first row is always tried.
+            # The first row is always tried.
             is_out_of_time = number > 0 and self._now_ms() > halfway_ms
             if self.outage is not None or is_out_of_time:
                 break
@@ -104,6 +109,8 @@ class Round:
         retried.
         """
         row, request = outgoing
+        # A row must wait for the batch's answer if it has the same stream or idempotency key as a row in the batch, or
+        # if it lists such a row in `after`.
         names = {row.id, row.stream, request["key"]} - {""}
         # A row with a target is a signal, which has another endpoint. A large row needs an upload first.
         goes_alone = bool(row.target) or row.size_bytes > INLINE_BYTES
@@ -114,7 +121,8 @@ class Round:
         if self.outage is not None or row.stream in self._postponed_streams:
             return
         try:
-            # The cluster may have accepted an old attempt and forgotten its key, so resending could run the task twice.
+            # `sent_ms` is the earliest time at which the cluster may have accepted the row. If that is too long ago,
+            # the cluster may have forgotten the idempotency key, and sending the row again could run the task twice.
             if self._now_ms() - row.sent_ms > DOUBT_LIMIT_MS:
                 self._succeed(outgoing, self._find_earlier_delivery(outgoing))
             elif row.target:
@@ -128,7 +136,12 @@ class Round:
             self._send_batch()
 
     def _prepare_request(self, outgoing: _Outgoing) -> dict[str, Any]:
-        """Return the request with the IDs of its dependencies, and without the time that it has already waited."""
+        """Return the request to send for a row, which differs from the stored one in two ways.
+
+        References to other transactional submissions are replaced with the IDs of their tasks. And the durations in
+        `RELATIVE_TIMES` count from the application's call, so the time since then is subtracted: a task with `delay=60`
+        whose row has waited for 10 seconds is sent with `delay=50`.
+        """
         request = dict(outgoing.request)
         submission_ids = filter(is_submission_id, request.get("after", ()))
         if tasks := {name: self._resolve(name, "after") for name in submission_ids}:
@@ -144,7 +157,8 @@ class Round:
         """
         if self.tasks.get(submission_id):
             return self.tasks[submission_id]
-        # The table still shows a row that this round has delivered as pending.
+        # If this round has delivered the row without learning its task ID, the table still shows the row as pending, so
+        # the cluster is asked instead.
         row = None if submission_id in self.tasks else self._table.find(submission_id)
         if row is None:  # A delivered row is usually deleted, and the cluster knows the task by the submission ID.
             try:
@@ -177,7 +191,11 @@ class Round:
             self._send_tasks(batch)
 
     def _send_tasks(self, batch: list[_Outgoing]) -> None:
-        """Send tasks in one request, and note the outcome of each."""
+        """Send tasks in one request, and pass the outcome of each to `_succeed` or `_fail`.
+
+        If the request as a whole is permanently rejected, the cause may be a single row or the size of the batch, so
+        each task is sent again by itself.
+        """
         try:
             answers = self._run(lambda core: requests.send_tasks(core, [each.request for each in batch]))
         except SEND_ERRORS as error:
@@ -195,10 +213,11 @@ class Round:
                 self._fail(outgoing.row, to_request_error(error), is_in_doubt=answers.is_in_doubt)
 
     def _find_original(self, outgoing: _Outgoing, error: QuorateError) -> str:
-        """Return the ID of the task if `error` only rejects the repetition of a delivered row. Otherwise, raise it.
+        """Handle the rejection of a row that may have been delivered before: return its task, or raise `error`.
 
-        The cluster rejects a known idempotency key with a different request as `key_reused`. Two attempts of one row do
-        differ if it has a delay, because each subtracts the time that the row has waited.
+        The cluster rejects a known idempotency key with a different request as `key_reused`. That can happen to a row's
+        own retry if it has a relative time such as `delay`, because each attempt subtracts the time that the row has
+        waited. The result is the ID of the earlier attempt's task, or "" if the ID is not needed.
         """
         row, request = outgoing
         if not isinstance(error, RequestRejectedError) or error.kind != "key_reused":
@@ -213,7 +232,11 @@ class Round:
         raise error
 
     def _find_earlier_delivery(self, outgoing: _Outgoing) -> str:
-        """Return the task that an old attempt has created, or reject the row so that an operator decides."""
+        """Return the task ID of a row that is in doubt and too old to be sent again safely.
+
+        If the cluster knows no task with the row's key, that task either never existed or has run and expired. Only an
+        operator can tell which, so this raises a final rejection.
+        """
         row, request = outgoing
         if not row.target:  # Unlike a task, a signal cannot be looked up by its key.
             try:
@@ -238,7 +261,12 @@ class Round:
             self._delivered_to_keep.add(row.id)
 
     def _fail(self, row: Row, error: QuorateError, *, is_in_doubt: bool = False) -> None:
-        """Note that a row was not delivered, and decide whether and when it is retried."""
+        """Note that a row was not delivered, and decide whether and when it is retried. `_record` stores the result.
+
+        `is_in_doubt` means that an unanswered attempt preceded the error, so the cluster may have accepted the row. A
+        row that will be retried holds back the later rows of its stream. An error that would affect every row sets
+        `outage`, which ends the round.
+        """
         retry_at_ms = plan_retry_ms(row, error, self._claim.at_ms)
         may_be_accepted = is_in_doubt or isinstance(error, OutcomeUnknownError)
         failure = _Failure(encode_problem(error), retry_at_ms, may_be_accepted)

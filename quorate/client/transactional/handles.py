@@ -169,7 +169,11 @@ class TransactionalHandle(CheckedHandle[T]):
 
     @contextmanager
     def _limit_delivery(self) -> Iterator[float]:
-        """Yield the time for which a call that needs the task waits for it, and report a delay like an outage."""
+        """Yield the seconds for which a method such as `cancel` may wait for the delivery of the row.
+
+        That is the client's request timeout. A `TimeoutError` in the block becomes a `ConnectError`, which is what the
+        same method raises on an ordinary handle while the cluster is unreachable.
+        """
         timeout_s = self._runner.core.transport.timeout_s
         try:
             yield timeout_s
@@ -205,11 +209,11 @@ class TransactionalHandle(CheckedHandle[T]):
         return polls.remaining_s
 
     async def _use_database(self, function: Callable[[], R]) -> R:
-        """Call a function that may read the row, in a thread that is allowed to use the database.
+        """Call a blocking function that may read the row, without blocking the event loop.
 
-        If the task ID is known, the function reads nothing and is called directly. It must not wait for the cluster.
-
-        `has_started` tells a `RuntimeError` of the function from the framework's refusal to call it.
+        The function runs in the thread of the caller's transaction if a framework provides one, and otherwise in a new
+        thread. If the task ID is already known, the function reads no row and is called directly, so it must never wait
+        for the cluster.
         """
         if self._id:
             return function()
@@ -225,12 +229,17 @@ class TransactionalHandle(CheckedHandle[T]):
             try:
                 return await self._implicit_transactions.call_async(call)
             except RuntimeError:  # An asyncio task can outlive the thread of its request, and then uses another.
+                # If the function has started, the error is its own. Otherwise, the framework could not call it.
                 if has_started:
                     raise
         return await call_in_thread(self._runner, function)
 
     def _poll_row(self) -> bool:
-        """Return whether the row is pending, and hurry the relay if so. Raise an error if waiting cannot help."""
+        """Return whether the row still awaits its delivery, and wake the relay if so.
+
+        Raise the cluster's error if it has rejected the row, or `RuntimeError` if the caller's own open transaction
+        would keep the wait from ever ending.
+        """
         if (row := self._find_undelivered()) is None:
             return False
         if row.state == "rejected":
@@ -260,9 +269,11 @@ class TransactionalHandle(CheckedHandle[T]):
             self._id = run(lambda core: core.transport.call(GET, self._public_id, query=query)).id
 
     def _find_undelivered(self, *, with_body: bool = False) -> Row | None:
-        """Return the pending or rejected row, or None if there is none. A delivered row sets the task ID instead.
+        """Return the submission's row if it is pending or rejected, and otherwise None.
 
-        Raise `NotFoundError` if the row belongs to another handler than this handle's.
+        If the row is a receipt of a delivery, this stores its task ID in `_id`. If there is no row, `_id` stays empty,
+        and the caller must ask the cluster with `_look_up_id`. Raise `NotFoundError` if the row belongs to another
+        handler than this handle's.
         """
         if self._id or not is_submission_id(self._public_id):
             return None
@@ -292,7 +303,8 @@ def write_signal(
     if isinstance(task, ThreadedHandle):
         task = task._handle
     target = task if isinstance(task, str) else (getattr(task, "_address", "") or task.id)
-    # A handle without a key has not submitted its task. Its ID may be untrusted input, so the relay checks the handler.
+    # Only a handle that has submitted its task has an idempotency key. One without a key comes from a call such as
+    # `f.handle(id)`, whose ID may be untrusted input, so the relay must check that the task belongs to `f`.
     required_handler = ""
     if isinstance(task, CheckedHandle) and not task.key and task._converter is not None:
         required_handler = task._converter.name

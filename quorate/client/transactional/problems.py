@@ -67,7 +67,8 @@ def plan_retry_ms(row: Row, error: QuorateError, now_ms: int) -> int | None:
         return retry_at_ms
     if is_unknown_handler(error):
         return retry_at_ms  # The row waits, however long it takes to deploy the handler to the peers.
-    # The caller has validated the request, so the peers have another version, or lack something that it refers to.
+    # The application validated the request when it wrote the row. A 400 therefore suggests that the peers run another
+    # version, or lack something that the request refers to, which a deploy in progress may still fix.
     if error.status == HTTPStatus.BAD_REQUEST and now_ms < row.created_ms + DEPLOY_GRACE_MS:
         return retry_at_ms
     return None

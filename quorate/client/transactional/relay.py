@@ -121,9 +121,11 @@ class Relay:
         submission_id: str = "",
         middleware: Sequence[Hook] | None = None,
     ) -> tuple[Row, str]:
-        """Write a task request inside the submit middleware. Return the row and its idempotency key.
+        """Write a task request as a row of the transaction. Return the row and its idempotency key.
 
-        A handler passes its worker's `middleware`, which replaces that of the process. The client's also applies.
+        The submit middleware runs around the write, and can change the request. By default, that is the middleware of
+        the client and of the process. A calling handler passes its worker's `middleware`, which then takes the place of
+        the process's. The key is the submission ID, unless the request has its own.
         """
         runner = self.find_runner()
         if middleware is None:
@@ -230,7 +232,11 @@ def run_round(
 
 
 def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row) -> None:
-    """Insert a row and deliver it at once. Raise a rejection, so that a test notices it even without the handle."""
+    """Insert a committed row into a private table, and deliver it in the calling thread.
+
+    If the cluster rejects the row, discard it and raise the error, so that a test fails even if it never uses the
+    handle. After a transient error, the row stays in the table for a later round.
+    """
     with runner.defer_inline_tasks():
         table.insert(row, table.database.execute)
         while (finished := run_round(table, runner)) is not None:
@@ -291,7 +297,11 @@ class _RelayThread:
             self._thread.join(EXIT_WAIT_S)
 
     def _run(self) -> None:
-        """Deliver the due rows whenever the thread is woken or its pause ends, until it is stopped."""
+        """Deliver the due rows whenever the thread is woken or its pause ends, until it is stopped.
+
+        The pause normally lasts until the next row is due, and at most `POLL_S`. After a failure of the cluster, it is
+        `OUTAGE_PAUSE_S`, and after one of the database, `POLL_S`.
+        """
         IN_RELAY.set(True)
         pause_s = POLL_S
         while self._wait(pause_s) or not self._is_stopping:  # A commit just before `stop` still gets its round.
@@ -313,12 +323,15 @@ class _RelayThread:
         self._close_connection()
 
     def _wait(self, pause_s: float) -> bool:
-        """Wait for a commit, and return whether there was one. After a failure, commits do not shorten the pause."""
+        """Wait for up to `pause_s`, or until `wake` or `stop` is called. Return whether `wake` has asked for a round.
+
+        After a failure, `wake` does not end the wait, so that each commit does not cause another failing round. If the
+        wait lasts longer than `LINGER_S`, it closes the database connection at that point.
+        """
 
         def is_over() -> bool:
             return self._is_stopping or (self._is_woken and not self._failures)
 
-        # The wait has two parts, so that a relay that stays idle for `LINGER_S` does not keep its connection.
         with self._condition:
             is_idle = not self._condition.wait_for(is_over, min(pause_s, LINGER_S))
         if is_idle and pause_s > LINGER_S:
@@ -338,7 +351,9 @@ class _RelayThread:
         if is_test_mode_active() or (runner := self._find_runner()).is_simulated:
             return False, POLL_S  # A test has begun since the thread started.
         has_worked = False
-        now_ms = read_clock_ms(runner)  # It precedes the last search, so that no row becomes due unnoticed.
+        # The clock is read before each search for due rows. With a later time, a row that became due just after the
+        # last search would be missed both by that search and by `find_next_due_ms`.
+        now_ms = read_clock_ms(runner)
         while (finished := run_round(self._table, runner, partial(self._require_cluster, runner))) is not None:
             has_worked = True
             if finished.outage is not None:
@@ -353,9 +368,10 @@ class _RelayThread:
         return has_worked, pause_s
 
     def _require_cluster(self, runner: BlockingRunner) -> None:
-        """Raise an error unless the cluster is available. After a failure, this reads a task that does not exist.
+        """Raise an error unless the cluster is available.
 
-        A claim marks its rows as possibly sent, so the relay checks before it claims any.
+        A claim marks its rows as possibly sent, so the relay checks this before it claims any. The check reads a task
+        that does not exist. It is needed only before the first round and after a failure.
         """
         if self._is_available:
             return

@@ -158,7 +158,9 @@ class SubmissionTable:
 
         `oid` identifies the table into which the caller's `execute` has inserted.
         """
-        # A second connection may have to wait for a pool, so it is not opened if a new session must find this table.
+        # The relay's connection has the default `search_path` (`reset_val`). This query returns a row for each table of
+        # this name, which is true if the caller has not changed the path, or if the table's schema is in the default
+        # one. A single true row settles the question without a second connection, which might have to wait for a pool.
         is_found_by_default = (
             "SELECT setting = reset_val OR nspname = ANY(string_to_array(replace(reset_val, ' ', ''), ',')) "
             "FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace, pg_settings "
@@ -178,10 +180,11 @@ class SubmissionTable:
     # --- The relay ---
 
     def list_due(self, now_ms: int) -> list[str]:
-        """Return the IDs of the oldest rows that a round can send now.
+        """Return the IDs of the rows for the next round, within `MAX_ROUND_ROWS` and `MAX_ROUND_BYTES`.
 
-        If some of them keep failing, half of the round is for the other rows. Otherwise, a large number of failing
-        rows would become due again before a relay has reached the end of the table.
+        These are normally the oldest due rows. But if one of them has failed more than once, up to half of the round is
+        first filled with rows that have not. Otherwise, a large number of old failing rows could fill every round, and
+        newer rows would never be sent.
         """
         due = self._select_due(now_ms, MAX_ROUND_ROWS)
         if any(attempts > 1 for *_, attempts in due):
@@ -197,10 +200,10 @@ class SubmissionTable:
         return ids
 
     def _select_due(self, now_ms: int, limit: int, *, skips_failing: bool = False) -> Sequence[Sequence[Any]]:
-        """Return the ID, size and number of attempts of the oldest due rows. Optionally skip repeated failures.
+        """Return the ID, size and number of attempts of the oldest due rows.
 
-        A row is omitted if it would overtake an earlier row of its stream. In the SQL, `t` is the row and `e` the
-        earlier one.
+        With `skips_failing`, omit the rows that have failed more than once. A row is also omitted if an earlier row of
+        its stream is, because it would overtake that row. In the SQL, `t` is the row and `e` the earlier one.
         """
 
         def is_ready(row: str) -> str:
@@ -235,12 +238,14 @@ class SubmissionTable:
         return list(map(_to_row, self._run(select, ids, **values).rows))
 
     def _is_in_order(self, is_held_back: str) -> str:
-        """Return the SQL condition that the row `t` overtakes no earlier row `e`.
+        """Return the SQL condition under which the row `t` may be sent without overtaking an earlier row.
 
-        `is_held_back` is the condition that `e` is not sent in the same round.
+        A row without a stream always may. Any other row must meet two conditions. First, its stream has no earlier
+        pending row `e` that is left out of this round, for which the caller supplies the SQL condition `is_held_back`.
+        Second, no other round is sending an earlier row of any stream. This is needed because one workflow can have
+        several streams, for example if one signal names it by its ID and another by its unique key.
 
-        A row in a stream also waits for the other streams that another round is sending, because a caller can name
-        one workflow in several ways.
+        The statement must have the parameters `:now_ms` and `:token`, which identifies this round's claim.
         """
         earlier_in_stream = (
             f"SELECT 1 FROM {self._name} e WHERE e.stream = t.stream AND e.ordinal < t.ordinal "
@@ -254,10 +259,13 @@ class SubmissionTable:
         return f"(t.stream = '' OR ({is_first}))"
 
     def delete(self, ids: Sequence[str]) -> None:
+        """Delete rows that have been delivered, whichever round has claimed them."""
         if self.database.vendor != "mysql":
             self._run(f"{self._delete} WHERE id IN (:ids)", ids)
             return
-        for submission_id in ids:  # Despite the hint, MariaDB scans the table to delete most of its rows.
+        # Despite `FORCE INDEX`, MariaDB scans the table if one statement deletes most of its rows. The scan would wait
+        # for the rows of open transactions, so each row is deleted by itself.
+        for submission_id in ids:
             self._run(f"{self._delete} WHERE id = :id", id=submission_id)
 
     def keep_receipt(self, submission_id: str, task: str, now_ms: int) -> None:
@@ -282,7 +290,9 @@ class SubmissionTable:
             "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
         )
         state = "rejected" if retry_at_ms is None else "pending"
-        unsent_ms = 0 if is_in_doubt else claim.at_ms  # A row that may have been accepted keeps its `sent_ms`.
+        # `_UNCLAIM` resets `sent_ms` if it equals `unsent_ms`, which means that this claim has set it. If the cluster
+        # may have accepted the row, `sent_ms` must stay, so the value is 0, which no claimed row has.
+        unsent_ms = 0 if is_in_doubt else claim.at_ms
         self._run(
             statement, ids, token=claim.token, unsent_ms=unsent_ms, state=state, due_ms=retry_at_ms or 0, error=error
         )

@@ -105,6 +105,7 @@ class AsyncioBackend(Backend):
         callback()
 
     async def close(self) -> None:
+        """Cancel the background tasks, and then close the connections of channels and the HTTP connection pools."""
         self.is_closed = True
         await self.cancel(self._tasks)
         if self._streams:

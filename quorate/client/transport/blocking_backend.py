@@ -79,7 +79,12 @@ def create_lock() -> threading.Lock:
 
 
 def start_thread(function: Callable[[], None]) -> None:
-    """Call a function in a daemon thread, or in a greenlet under gevent. This does not block."""
+    """Call a function in a daemon thread, or in a greenlet under gevent. This does not block.
+
+    A native thread is listed in `_native_threads` until it ends, so that the exit handler can wait for it. It also
+    stores the current thread starter and lock class in the thread-local `_unpatched`. The threads and locks that it
+    creates are therefore native too, even if gevent has patched the process in the meantime.
+    """
     # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
     start = getattr(_unpatched, "start", _thread.start_new_thread)
     lock_class = getattr(_unpatched, "lock_class", threading.Lock)
@@ -87,7 +92,9 @@ def start_thread(function: Callable[[], None]) -> None:
         start(function, ())
         return
 
-    token = object()  # If `run` named itself instead, the reference cycle would keep the function's data.
+    # The token stands for this thread in `_native_threads`. If `run` put itself there, it would refer to itself, and
+    # that reference cycle would keep `function` and its data alive until the next garbage collection.
+    token = object()
 
     def run() -> None:
         # If gevent patches the process later, this native thread keeps the primitives with which it was started.
@@ -172,7 +179,11 @@ class Cancellation:
         self._task = _Task()
 
     async def run(self, backend: Backend, operation: Callable[[], Awaitable[T]]) -> T:
-        """Run the operation in the current task, which `cancel` then affects."""
+        """Run the operation, and remember the task in which it runs so that `cancel` can interrupt that task.
+
+        Before the first call, `_task` is a placeholder that only records an early `cancel`. Once `cancel` has been
+        called, every later operation raises `_Cancelled` without starting.
+        """
         if self._task.is_cancelled:
             raise _Cancelled
         self._task = cast(BlockingBackend, backend)._current
@@ -203,8 +214,9 @@ class BlockingBackend(Backend):
         self._tls_files = ClientTls(settings, self.notify)
         self._tls = self._tls_files.current()
         self._watchdog = _Task()
+        """The task that runs `_enforce_deadlines`. It is a placeholder until the first HTTP request starts one."""
         self._current = self._idle = _Task()
-        """The task of the thread that holds the lock."""
+        """The task of the thread that holds the lock, or the placeholder `_idle` while no coroutine is running."""
         self._reset()
 
     def _reset(self) -> None:
@@ -213,6 +225,7 @@ class BlockingBackend(Backend):
         self._lock = threading.RLock()
         self._current = self._idle
         self._request_slots = defaultdict[str, _Semaphore](lambda: _Semaphore(self, MAX_CONNECTIONS))
+        """For each shard, the semaphore that limits its concurrent requests other than long polls."""
         self._background: dict[_Task, threading.Lock] = {}
         """The background tasks, each with a lock that is held until the task's thread ends."""
         self._unstarted: dict[_Task, Callable[[], None]] = {}
@@ -223,6 +236,7 @@ class BlockingBackend(Backend):
         """The connection pool of each endpoint. urllib3 closes a pool when it is no longer referenced."""
         self._pools_expire_at = 0.0
         self._socket_class = socket.socket
+        """The value of `socket.socket` when the pools were last discarded. It differs once gevent has patched it."""
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in this thread and return its result. Ctrl-C raises `KeyboardInterrupt` inside it."""
@@ -243,6 +257,9 @@ class BlockingBackend(Backend):
         """Run a coroutine to its end, by alternately resuming it and performing the wait that it asks for.
 
         An exception from a wait, such as `KeyboardInterrupt`, is thrown into the coroutine so that it can clean up.
+
+        The `except` clause also sees the end of the coroutine, because `_resume` then raises `StopIteration` with the
+        return value, or the exception with which the coroutine has failed.
         """
         value: object = None
         error: BaseException | None = None
@@ -290,7 +307,11 @@ class BlockingBackend(Backend):
                 self._current = outer
 
     def _run_deferred(self, task: _Task) -> None:
-        """Start the threads and call the callbacks that the coroutine could not while it held the lock."""
+        """Start the threads that `spawn` has registered, and call the callbacks that the task has passed to `notify`.
+
+        Both are deferred until the coroutine has paused and released the backend's lock. If no thread can be started, a
+        task from `spawn_optional` is dropped. For any other task, the `RuntimeError` is raised.
+        """
         # A task stays listed until its thread exists, so the next operation starts it if this one is interrupted.
         for unstarted, function in list(self._unstarted.items()):
             try:
@@ -315,12 +336,17 @@ class BlockingBackend(Backend):
             await self._park(until)
 
     async def _park(self, until: float = math.inf) -> None:
-        """Block the running task until it is woken or the time `until`. It may also resume earlier."""
+        """Block the running task until `_Task.wake` is called or the time is `until`.
+
+        It may return earlier, so the caller must check its condition in a loop. It also returns at the deadline of an
+        enclosing `timeout` block, and the caller's next call then raises `_Expired`.
+        """
         task = self._current
         now = self.now()
         if now >= task.deadline:
             raise _Expired
         wakeup = task.wakeup = create_lock()
+        # The lock serves as an event: the second `acquire` below blocks until `_Task.wake` releases this first one.
         wakeup.acquire()
         timeout_s = max(0.0, min(until, task.deadline) - now)
         if timeout_s >= threading.TIMEOUT_MAX:
@@ -351,8 +377,9 @@ class BlockingBackend(Backend):
     def _choose_pool(self, endpoint: str) -> "HTTPConnectionPool":
         """Return the endpoint's shared connection pool, or a pool for one request if the shared one is unsuitable."""
         self._expire_pools()
-        # A pool warns about connections beyond its size. Its lock is not reentrant, so a signal handler that has
-        # interrupted a request in this thread could deadlock on it.
+        # The shared pool is unsuitable in two cases. If it is full, urllib3 logs a warning for each additional
+        # connection. And if a signal handler has interrupted a request in this thread, that request may hold the pool's
+        # lock, which is not reentrant, so the handler could deadlock.
         if len(self._exchanges) >= MAX_CONNECTIONS or self._is_reentered():
             return self._create_pool(endpoint, self._tls, 1)
         pool = self._pools.get(endpoint) or self._create_pool(endpoint, self._tls, MAX_CONNECTIONS)
@@ -378,7 +405,12 @@ class BlockingBackend(Backend):
         self._pools.pop(endpoint, None)
 
     def _expire_pools(self) -> None:
-        """Discard the pools if they may have been idle for too long, or predate the TLS files or gevent's patches."""
+        """Discard all connection pools if their connections are outdated, so that later requests open new ones.
+
+        This happens every `IDLE_CONNECTION_S`, after the TLS files have changed, and after gevent has patched the
+        `socket` module. In the last two cases, this method also replaces the TLS context. Requests in progress
+        continue.
+        """
         if self._tls is not None:
             if type(self._tls) is not ssl.SSLContext:  # gevent has replaced the class since the context was created.
                 self._tls_files = ClientTls(self._tls_files.settings, self.notify)
@@ -388,7 +420,8 @@ class BlockingBackend(Backend):
                 self._pools = {}
         is_newly_patched = self._socket_class is not socket.socket
         if is_newly_patched and (gevent := sys.modules.get("gevent")):
-            # Import these under the lock. gevent raises `LoopExit` if two native threads import them at the same time.
+            # Reading these settings makes gevent import the modules that they name. That must happen here, under the
+            # backend's lock, because gevent raises `LoopExit` if two native threads import them at the same time.
             _ = gevent.config.loop, gevent.config.resolver, gevent.config.threadpool
         if is_newly_patched or self.now() >= self._pools_expire_at:
             self._pools = {}
@@ -396,6 +429,7 @@ class BlockingBackend(Backend):
             self._socket_class = socket.socket
 
     def can_delegate(self) -> bool:
+        """Return whether the caller can safely wait for a background task, instead of sending its request itself."""
         monkey = sys.modules.get("gevent.monkey")
         if monkey and monkey.is_module_patched("socket") and not monkey.is_module_patched("threading"):
             return False  # Waiting for a native thread would block all other greenlets.
@@ -407,7 +441,12 @@ class BlockingBackend(Backend):
         return bool(self._exchanges) and threading.get_ident() in [other.thread for other in list(self._exchanges)]
 
     async def _perform_io(self, exchange: "Exchange", operation: Callable[[], T]) -> T:
-        """Run a blocking operation with the task's deadline, in a way that cancellation can interrupt."""
+        """Run a blocking operation on `exchange`, which is an HTTP request or the socket of a channel.
+
+        For the duration of the operation, the exchange has the task's deadline and the task refers to the exchange, so
+        that a cancellation or an expired timeout can interrupt the I/O. If the client is already closed or the task
+        cancelled, the exchange is interrupted first, which makes the operation fail at once.
+        """
         task = self._current
         exchange.thread = threading.get_ident()
         exchange.deadline = task.deadline
@@ -415,8 +454,9 @@ class BlockingBackend(Backend):
         if self.is_closed or task.is_cancelled:
             exchange.interrupt()
         elif exchange in self._exchanges and (self._watchdog.is_cancelled or self._watchdog not in self._background):
-            # The watchdog ends HTTP exchanges that trickle past their deadline. The stream of a channel needs none,
-            # because each of its operations reads only once, so the socket's timeout suffices.
+            # No watchdog is running, so start one. It is needed because a socket's timeout restarts whenever some data
+            # arrives, so a very slow HTTP response could outlast its deadline. The socket of a channel is not in
+            # `_exchanges` and needs no watchdog, because each of its operations reads only once.
             self._watchdog = self.spawn_optional(self._enforce_deadlines)
         try:
             return await _block(operation)
@@ -454,7 +494,11 @@ class BlockingBackend(Backend):
         return _Timeout(self, math.inf if seconds is None else self.now() + seconds)
 
     def expire(self, timeout: "_Timeout") -> None:
-        """Move the block's deadline to the present, and end the wait or the I/O on which its task is blocked."""
+        """Make the `timeout` block of another task time out now, and end the wait or the I/O that blocks that task.
+
+        That task may be inside a nested `timeout` block, whose exit would restore the old deadline. `task.expired`
+        tells `_Timeout.__aexit__` to keep the new one instead.
+        """
         task = timeout._task
         task.deadline = timeout._deadline = min(task.deadline, self.now())
         task.expired = timeout
@@ -534,7 +578,8 @@ class BlockingBackend(Backend):
 
     async def close(self) -> None:
         """Cancel the background tasks, interrupt the I/O in progress and close the idle connections."""
-        # Cancelling a helper of `gather` would leave its caller waiting forever. Its requests fail instead.
+        # The optional tasks include the helper threads of `gather`. A cancelled helper would never report its result,
+        # and the caller of `gather` would wait forever. The helpers end anyway, because their requests fail below.
         await self.cancel(task for task in list(self._background) if not task.is_optional)
         self._watchdog.cancel()
         for exchange in list(self._exchanges):
@@ -616,9 +661,11 @@ class _Timeout:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Restore the enclosing deadline, and raise `TimeoutError` if this block's own deadline has ended it.
+        """Restore the deadline from before the block, and turn `_Expired` into `TimeoutError` if it was this block's.
 
-        `task.expired` is the block, if any, that another task has ended early with `BlockingBackend.expire`.
+        `_outer` is the task's deadline from before the block. `task.expired` is the block, if any, that another task
+        has ended early with `BlockingBackend.expire`. If that is an enclosing block, `_outer` is outdated and would
+        undo the expiry, so the new deadline of that block replaces it.
         """
         if self._task.expired is self:
             self._task.expired = None

@@ -150,7 +150,11 @@ class ChannelPool:
         return result
 
     async def _receive_pushed(self, state: _EndpointState, channel: "Channel", task: str, *, may_wait: bool) -> None:
-        """Borrow an idle channel to read the results that have arrived, and with `may_wait` to await that of `task`."""
+        """Read the results that have arrived on an idle channel. With `may_wait`, also wait briefly for that of `task`.
+
+        The channel passes each result to `_store_result`. It is taken out of the idle list meanwhile, so that no other
+        caller uses it. Afterwards, it is put back and no longer watches `task`, or it is closed if reading has failed.
+        """
         if not state.take(channel):
             return
         state.busy += 1
@@ -187,6 +191,7 @@ class ChannelPool:
             is_open = False
             try:
                 with suppress(OSError):
+                    # This raises `OSError` if the peer has closed the channel while it was idle.
                     channel.poll()
                     is_open = not self._has_expired(channel)
             finally:
@@ -201,6 +206,7 @@ class ChannelPool:
 
     async def _open(self, endpoint: str, state: _EndpointState, timeout_s: float) -> "Channel | None":
         """Open a channel, or return None if that fails or is not allowed now. The request then uses HTTP."""
+        # `busy` already includes this caller, so the comparison allows exactly `MAX_CHANNELS` channels.
         if state.is_opening or state.busy > MAX_CHANNELS or self._backend.now() < state.paused_until:
             return None
         self._close_expired()
@@ -232,10 +238,11 @@ class ChannelPool:
                     channel.close()
 
     def _on_failure(self, state: _EndpointState, *, is_new: bool) -> None:
-        """Return to HTTP. The endpoint's other channels have probably failed too, and each could cost a timeout.
+        """Close an endpoint's idle channels, and use HTTP for it until `MIN_HTTP_RESPONSES` requests have succeeded.
 
-        `is_new` means that the channel has never worked, as with a proxy that refuses the upgrade. Further channels
-        then wait for a backoff.
+        If one channel has failed, the others have probably failed too, and trying each could cost a timeout. `is_new`
+        means that the failed channel has never worked, as with a proxy that refuses the upgrade. In that case, no
+        channel is opened for a period that doubles with each such failure.
         """
         idle = state.idle
         state.idle = []

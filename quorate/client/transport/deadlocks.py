@@ -36,6 +36,7 @@ class DeadlockGuard:
         self._polled: dict[tuple[str, str], tuple[float, int]] = {}
         """For a calling task and a waiting task, the time of the first read and the number of reads."""
         self._calling_task = ""
+        """The task of the handler that `detect_handler` saw last. Background polls, which run in no handler, use it."""
         self._task_of_other_cluster = ""
         """The latest calling task that the client's cluster does not know."""
 
@@ -71,8 +72,9 @@ class DeadlockGuard:
     async def read(self, task: str, consistency: str) -> tasks_api.TaskInfo:
         """Get a task. Raise `WaitInHandlerError` if a handler of the client's cluster is polling for it to start.
 
-        A handler counts as polling once it has seen the task wait for a worker or a dependency often and for long
-        enough.
+        A loop such as `while not handle.done()` occupies a worker just as `handle.result()` does. A handler counts as
+        polling once it has read the same task at least `POLL_LIMIT_READS` times over at least `POLL_LIMIT_S`, and the
+        task was waiting for a worker or a dependency each time. A read that finds any other state resets the count.
         """
         caller = find_calling_task()
         info = await self._transport.call(tasks_api.GET, task, query={"consistency": consistency})

@@ -87,6 +87,7 @@ class EndpointDiscovery:
         pause_s = DEBOUNCE_S
         if not self.is_first_refresh_urgent:
             await self._backend.sleep(DEBOUNCE_S)
+        # `is_abandoned` means that the application has discarded the client without closing it.
         while not self._backend.is_abandoned:
             self._refresh_requested.clear()
             is_complete = await self._refresh()
@@ -95,10 +96,11 @@ class EndpointDiscovery:
             await self._backend.sleep(DEBOUNCE_S)
 
     async def _refresh(self) -> bool:
-        """Fetch the member list and update the known peer addresses.
+        """Update the pool's addresses from the member list of the first endpoint that gives a usable one.
 
-        Each new address is contacted first, to verify that the expected peer is there. Return whether all were
-        verified.
+        Each new address is contacted first, to verify that the expected peer is there. Return True if there was such a
+        list and all its addresses were verified. The first usable list also determines the cluster to which the client
+        belongs, so later lists of other clusters are ignored.
         """
         for endpoint in self.pool.order:
             view = await self._fetch_members(endpoint)
@@ -134,7 +136,10 @@ class EndpointDiscovery:
         return own_addresses.isdisjoint(used_addresses)
 
     async def _verify_members(self, view: PeerListInfo, source: str) -> list[str]:
-        """Return the URL of each member, or "" for one that could not be verified. `source` has sent the list."""
+        """Return the URL of each member, or "" for one that could not be verified. `source` has sent the list.
+
+        The verified URLs also replace `pool.peer_addresses`, by which the transport tells a peer from a load balancer.
+        """
         members = view.peers[:MAX_DISCOVERED]
         found = await self._backend.gather([partial(self._verify_member, member, source) for member in members])
         self.pool.peer_addresses = frozenset(filter(None, found))
@@ -209,9 +214,13 @@ class ShardDiscovery(EndpointDiscovery):
         self.request_refresh()
 
     async def _refresh(self) -> bool:
-        """Probe the shard's known addresses, and add the members that a ready peer lists.
+        """Find the peers of the shard that the client can reach, and store their addresses in `pool.direct`.
 
-        Return whether there was such a list, and all its members were verified.
+        This probes every known address that may belong to the shard. The first peer that is ready and is not behind a
+        proxy supplies the member list, whose addresses are verified too. If no peer responds, `pool.direct` becomes
+        empty, so that requests go through the peers of other shards.
+
+        Return whether there was such a member list and all its addresses were verified.
         """
         known = dict.fromkeys([*self._ids_in_map, *self.pool.endpoints])
         urls = [url for url in known if url not in self._other_shard_urls]
@@ -232,9 +241,10 @@ class ShardDiscovery(EndpointDiscovery):
         return bool(members) and all(members)
 
     async def _probe(self, url: str) -> PeerListInfo | None:
-        """Use a peer as soon as it has confirmed its identity, without waiting for the other peers.
+        """Return the member list of the peer at `url`, or None if it does not respond or is not the expected peer.
 
-        Return its member list, or None if it does not respond or is not the expected peer.
+        An address that is known only from the shard map must lead to the peer ID that the map gives for it. A confirmed
+        address is added to `pool.direct` at once, so that requests can use it while other probes are still waiting.
         """
         view = await self._fetch_members(url)
         if view is None or view.cluster != self.pool.cluster:

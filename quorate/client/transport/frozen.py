@@ -44,7 +44,11 @@ class FrozenPeerDetector:
             await self._backend.cancel([self._task])
 
     async def _run(self) -> None:
-        """Probe the endpoints of the waits that have lasted for a whole interval, until no wait is left."""
+        """Probe the endpoints of the waits that have lasted for a whole interval, until no wait is left.
+
+        If an endpoint is frozen, it moves to the end of its pool and all waits on it time out at once, so that their
+        requests are retried on another peer.
+        """
         try:
             while True:  # The first pause is unconditional, or each quick request could start another thread.
                 earlier = list(self._waits)

@@ -119,10 +119,12 @@ class HttpTransport:
         return endpoint.decode(response.body)
 
     async def tolerate_outage(self, error: QuorateError) -> None:
-        """Pause before a wait repeats its failed poll, or raise the error unless it means that the cluster is down.
+        """Handle the error of one poll in a long wait: pause so that the caller can poll again, or raise the error.
 
-        The client's timeouts limit one request, whereas only the caller limits a wait. A client that has never reached
-        the cluster is probably misconfigured, so it does not wait.
+        The client's timeout limits a single request, but a wait such as `handle.result()` has only its caller's limit,
+        and must survive an outage or an overload. The error is raised if it means neither, if the client is closed, or
+        if the client has never reached the cluster, in which case it is probably misconfigured. A warning is logged at
+        most once per `OUTAGE_WARNING_INTERVAL_S`.
         """
         is_busy = isinstance(error, RequestRejectedError) and error.status in TRANSIENT_STATUSES
         if not (is_busy or is_outage(error)) or not self._has_reached_cluster or self.backend.is_closed:
@@ -134,7 +136,11 @@ class HttpTransport:
         await self.backend.sleep(REOPEN_PAUSE_S)
 
     async def outlast_outage(self, operation: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
-        """Repeat an idempotent step of a wait while the cluster is unavailable, for up to `timeout_s`."""
+        """Call an idempotent operation, and repeat it while it fails because the cluster is unavailable.
+
+        Any other error is raised at once, and that of the outage once `timeout_s` has passed. The timeout does not
+        interrupt a call in progress.
+        """
         deadline = self.backend.now() + (math.inf if timeout_s is None else timeout_s)
         while True:
             try:
@@ -195,7 +201,11 @@ class HttpTransport:
     async def read(
         self, request: ClientRequest, head: ClientResponse, limit_s: float = math.inf
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the chunks of a streamed response, and close it. Raise `OSError` if it breaks off or times out."""
+        """Yield the chunks of a streamed response, and close it. Raise `OSError` if it breaks off or times out.
+
+        `head` is the result of `send` with `is_streamed`. The whole body may take `limit_s`, and each chunk
+        `STREAM_READ_TIMEOUT_S`. After a failure, the endpoint moves to the end of its pool and gets new connections.
+        """
         assert head.stream is not None
         deadline = self.backend.now() + limit_s
         detector = self.router.detector
@@ -260,6 +270,9 @@ class HttpTransport:
         """Send a request with failover and return the successful response, or raise a `QuorateError`.
 
         With `is_streamed`, the body has not been read yet, and the caller must pass the response to `read`.
+
+        `Failover` chooses the endpoint of each attempt, and ends the loop by raising an error when the request is
+        permanently rejected or out of time. Every response also updates `island` and the router's view of the cluster.
         """
         now = self.backend.now
         router = self.router
@@ -309,7 +322,12 @@ class HttpTransport:
     def _start_attempt(
         self, endpoint: str, request: ClientRequest, timeout_s: float, is_streamed: bool, failover: Failover
     ) -> Awaitable[ClientResponse]:
-        """Return one attempt of a request, together with the probes that a retry or a large transfer needs."""
+        """Return an awaitable that makes one attempt of a request at one endpoint.
+
+        Two kinds of request need additional ones. If a request has a `probe`, as a session's keepalive does, it is
+        retried only at a peer that has answered that probe. A request that transfers large values has no fixed timeout,
+        and continues for as long as the peer answers liveness checks.
+        """
         if request.probe is not None and failover.is_retrying:
             attempt = partial(self._send_after_probe, endpoint, request.probe, request, timeout_s)
         else:
@@ -398,10 +416,12 @@ class HttpTransport:
 
 
 def _is_small_task_call(request: ClientRequest) -> bool:
-    """Return whether a request is a small submission or a wait for tasks, which should leave a frozen peer early.
+    """Return whether a request is a small submission or a wait for tasks, which is retried if its peer is frozen.
 
-    A lock request has a timeout of its own, and a large request may keep a healthy peer busy.
+    `FrozenPeerDetector` watches only these requests. A lock request has a short timeout of its own, and a large request
+    may keep a healthy peer too busy to answer a probe.
     """
+    # `SUBMIT.path` is `/v1/tasks`. Of the paths below it, such as `/v1/tasks/wait`, only long polls count.
     is_task_call = request.path.startswith(SUBMIT.path) if request.wait_s else request.path == SUBMIT.path
     return is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
 

@@ -113,7 +113,12 @@ class ShardRouter:
         return shard, self._discover(shard).pool
 
     def on_response(self, request: ClientRequest, shard: str, endpoint: str, response: ClientResponse) -> None:
-        """Refresh the map, the member list or the leader's endpoint if a response shows that it has changed."""
+        """Update the client's view of the cluster from the headers of a response.
+
+        `shard` is the shard to which the request was routed, or "". Depending on the headers, this starts a background
+        fetch of the shard map, a refresh of the member list, or a search for the leader's endpoint. It also records
+        whether the cluster is sharded, and which peer has stored the client's latest outbox entry.
+        """
         map_version = response.headers.get(SHARD_MAP_HEADER, "")
         if map_version or response.is_success:  # An error may come from a proxy, which adds no headers.
             self.is_sharded = bool(map_version) or self._map is not None
@@ -121,6 +126,7 @@ class ShardRouter:
                 self._next_fetch_at = self._backend.now() + MAP_INTERVAL_S
                 self._backend.spawn(partial(self._fetch_map, endpoint))
 
+        # A submission with `accept=local` is answered with 202 if the peer has stored it in its outbox.
         is_in_outbox = response.status == HTTPStatus.ACCEPTED and "accept" in request.query
         if self.is_sharded and is_in_outbox:  # Only this peer can answer later reads of the entry.
             self._outbox_pool = EndpointPool((endpoint,))
@@ -143,15 +149,19 @@ class ShardRouter:
                 self.pool.mark_failed(endpoint)  # The requests without a shard should avoid this peer too.
 
     async def skip_silent_peers(self, pool: EndpointPool, silent: str, timeout_s: float) -> bool:
-        """Contact the other endpoints concurrently after a timeout, and move the first that responds to the front.
+        """After the endpoint `silent` has timed out, find one that responds, and move it to the front of the pool.
 
-        The next endpoints are probably at the same site as the silent one, and each would cost another timeout.
-        Return whether there was a search.
+        The peers of a shard are usually at one site. If that site is unreachable, trying its endpoints one after
+        another would cost a timeout for each, so this method contacts all other endpoints concurrently. It waits up to
+        `timeout_s` for the first response.
+
+        Return False if a search was not worthwhile, and otherwise True, even if no endpoint has responded.
         """
         others = [endpoint for endpoint in pool.order if endpoint != silent][:MAX_PROBES]
         # Before the first response, three endpoints are most likely the peers of an unsharded cluster.
         min_others = 2 if self.is_sharded else 3
-        # A search pays off only if the silent endpoint may be one of several at the site of another shard.
+        # There is no search in an unsharded cluster, or among too few endpoints to save time. Nor is there one if the
+        # silent endpoint belongs to the request's own shard (`pool.direct`), whose other peers are tried next anyway.
         if self.is_sharded is False or silent in pool.direct or len(others) < min_others:
             return False
         now = self._backend.now()
@@ -164,7 +174,11 @@ class ShardRouter:
         return True
 
     async def _probe(self, pool: EndpointPool, endpoint: str, search: _Search) -> None:
-        """Contact one endpoint. The search ends with the first success, or when all its probes have failed."""
+        """Contact one endpoint for `skip_silent_peers`, and move it to the front if it is the first to respond.
+
+        The search has ended once `search.awaited` is empty. The first success clears that set, so later ones change
+        nothing, and a failure removes only its own endpoint.
+        """
         with contextlib.suppress(QuorateError, OSError):
             response = await self._send(endpoint, MAP, CONNECT_S)
             if response.is_success and search.awaited:
@@ -176,7 +190,12 @@ class ShardRouter:
             search.finished.set()
 
     async def _fetch_map(self, endpoint: str) -> None:
-        """Adopt the map of a peer. If that fails, a later response causes another attempt."""
+        """Fetch the shard map from a peer, route by it from now on, and update the discovery of each shard.
+
+        The discoveries of shards that are no longer in the map are closed, and that of the responding peer's shard
+        (`info.shard`) is started. A failure is ignored, because the next response with a different map version causes
+        another fetch.
+        """
         try:
             response = await self._send(endpoint, MAP, PEER_TIMEOUT_S)
             if not response.is_success:

@@ -20,9 +20,11 @@ async def watch_transfer(
     timeout_s: float,
     on_progress: Callable[[float], None],
 ) -> ClientResponse:
-    """Return the result of `transfer`, or raise `TimeoutError` once no probe has succeeded for `timeout_s`.
+    """Run `transfer` in the background and return its response, for as long as the peer shows that it is alive.
 
-    `probe` receives its timeout. Whenever it succeeds, `on_progress` receives the seconds that have passed.
+    `probe` sends a small request to the same peer, with the timeout that it is given. Once no probe has succeeded for
+    `timeout_s`, the transfer is cancelled and `TimeoutError` is raised. After each successful probe, `on_progress`
+    receives the seconds since the previous one, by which the caller extends the request's deadline.
     """
     results: list[ClientResponse] = []
     errors: list[Exception] = []

@@ -80,7 +80,12 @@ class TaskWaiter:
             self._next_stream = self._transport.backend.spawn(self._run)
 
     async def _run(self) -> None:
-        """Take the pending tasks, and poll for them until each has finished or is no longer awaited."""
+        """Run one stream: take the pending task IDs, and poll until each task has finished or is no longer awaited.
+
+        A stream is a background task that repeats one long poll for its IDs. `_flush` has stored this one in
+        `_next_stream`. If more than `MAX_IDS` tasks are pending, another stream takes the rest. An error that ends the
+        poll is passed to the listeners of all its remaining tasks.
+        """
         stream = self._next_stream
         self._next_stream = None
         if stream is None:
@@ -110,15 +115,16 @@ class TaskWaiter:
         return merged
 
     async def _take_pushed(self, ids: dict[str, None]) -> None:
-        """Report the tasks whose results a peer has pushed."""
+        """Notify the listeners of the tasks whose results a peer has pushed, and remove those tasks from `ids`."""
         may_wait = len(ids) == 1  # Waiting for one of several tasks would delay the others.
         for task in list(ids):
             if not self._accepts_pushed(task):
                 continue
             pushed = await self._transport.channels.take_result(task, may_wait=may_wait)
             info = None if pushed is None else tasks_api.GET.decode(pushed)
-            # A listener needs the arguments, which a peer omits if they are large. A listener that needs a linearizable
-            # result may also have joined during the wait.
+            # A peer omits large arguments from a pushed result, but listeners expect the complete task, so such a task
+            # is left to the poll. `_accepts_pushed` is checked again, because another listener may have joined during
+            # the `await`.
             if info is not None and info.args is not None and self._accepts_pushed(task):
                 del ids[task]
                 self._notify([task], info)
@@ -128,7 +134,12 @@ class TaskWaiter:
         return all(listener.is_submitter for listener in self._listeners.get(task, ()))
 
     async def _poll(self, ids: dict[str, None]) -> None:
-        """Repeat long polls for the tasks in `ids`, and remove each task when its listeners have been notified."""
+        """Repeat long polls for the tasks in `ids`. Notify the listeners of each finished task, and remove it.
+
+        A handler must not wait for tasks of its own cluster, so it gets a single poll that returns at once. This then
+        always raises `WaitInHandlerError`, which `_run` passes only to the listeners of the tasks that are still in
+        `ids`.
+        """
 
         def on_lines(lines: list[bytes]) -> None:
             for outcome in filter(None, map(decode_wait_line, lines)):
@@ -139,7 +150,6 @@ class TaskWaiter:
                 self._notify([task], outcome)
 
         while self._drop_inactive(ids):
-            # A handler must not wait for its own cluster, so it gets one poll for the tasks that have finished.
             could_deadlock = self._guard is not None and await self._guard.is_own_cluster()
             wait_s = 0 if could_deadlock else LONG_POLL_S
             body = WaitRequest(list(ids), wait_s)

@@ -76,7 +76,7 @@ class Channel:
         return response
 
     async def receive_pushed(self, task: str) -> None:
-        """Wait until the peer has ended its watch of a task."""
+        """Read messages until the peer has pushed the result of a task, or has said that it will not push one."""
         while task in self.watched:
             await self._exchange()
 
