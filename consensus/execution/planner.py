@@ -45,7 +45,7 @@ from quorate.consensus.execution.placement import (
 from quorate.consensus.fsm import PeerSession, StateMachine
 from quorate.consensus.fsm.records.sort_keys import sort_priority, start_key
 from quorate.consensus.fsm.records.sorted_index import Counts
-from quorate.consensus.fsm.store.capacity import Pool
+from quorate.consensus.fsm.store.capacity import SlotPool
 from quorate.consensus.fsm.store.throttles import queue_key_of
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.ports import PeerId
@@ -108,7 +108,7 @@ class UrgentQueue:
 
 
 NO_RESOURCES: Mapping[str, int] = {}
-NO_POOLS: frozenset[Pool] = frozenset()
+NO_POOLS: frozenset[SlotPool] = frozenset()
 AVOID_S = 30.0
 LOOK_AHEAD = 64
 """How many more ready tasks a peer inspects than it has free slots, since some will be left to other peers."""
@@ -148,7 +148,7 @@ class Planner:
         self._superseded: Counts[TaskId] = Counts()
         """The number of unresolved claims for each task that a later claim has replaced in `_claiming`."""
         self._claim_counts: Counter[PendingClaim] = Counter()
-        self._backlogged: frozenset[Pool] = frozenset()
+        self._backlogged: frozenset[SlotPool] = frozenset()
         self._backlog_inputs: tuple[int, int] | None = None
         """The log index and the `check_count` of the claimable tasks when `_backlogged` was computed."""
         self.claiming = 0
@@ -179,7 +179,7 @@ class Planner:
             self.due = min(self.due, until)
         return until > now
 
-    def find_backlogged(self, machine: StateMachine) -> frozenset[Pool]:
+    def find_backlogged(self, machine: StateMachine) -> frozenset[SlotPool]:
         """Return the pools for which a task is claimable that this peer is not already claiming."""
         claimable = machine.claimable
         if not claimable.counts:

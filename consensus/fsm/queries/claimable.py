@@ -24,7 +24,7 @@ from quorate.consensus.fsm.queries.routing import CHECK_BUDGET_BYTES, CHECK_OVER
 from quorate.consensus.fsm.records.sort_keys import seq_in, start_key
 from quorate.consensus.fsm.records.sorted_index import Counts
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses
-from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, Pool, pool_of
+from quorate.consensus.fsm.store.capacity import NO_FREE_PEER, SlotPool, pool_of
 from quorate.consensus.fsm.store.changes import RESOURCES_SCOPE, Scope
 from quorate.consensus.fsm.store.ready_queue import ClassSelection, SchedulingClass
 from quorate.consensus.fsm.store.store import READY, Store
@@ -96,13 +96,13 @@ class ClassStatus:
     """What the index knows about a scheduling class that has tasks."""
 
     code: CodeChecks | None
-    pools: tuple[Pool, ...] = ()
+    pools: tuple[SlotPool, ...] = ()
     """The pools whose peers have the handler and no obstacle."""
     awaited: frozenset[Scope] = frozenset()
     """The quota or the resources that running attempts must release before the class can start on further peers."""
     scopes: tuple[Scope, ...] = ()
     """The scopes in which a change can alter `pools` or `awaited`."""
-    counts: dict[Pool, int] = field(default_factory=dict)
+    counts: dict[SlotPool, int] = field(default_factory=dict)
     """The share of this class in `ClaimableTasks.counts`."""
 
 
@@ -112,7 +112,7 @@ class ClaimableTasks:
     def __init__(self, store: Store, router: ArgumentRouter) -> None:
         self._store = store
         self._router = router
-        self.counts: Counts[Pool] = Counts()
+        self.counts: Counts[SlotPool] = Counts()
         """The number of claimable tasks for each pool that has any. A task counts for every pool that it could use."""
         self.has_news = False
         """Whether the last entry changed the tasks of a pool that still has some, or made tasks wait for attempts."""
@@ -125,7 +125,7 @@ class ClaimableTasks:
         self._statuses: dict[SchedulingClass, ClassStatus] = {}
         self._by_scope: dict[Scope, dict[SchedulingClass, None]] = {}
         self._awaited: Counts[Scope] = Counts()
-        self._changed_pools: set[Pool] = set()
+        self._changed_pools: set[SlotPool] = set()
         for task_class in store.ready.list_classes():
             self._evaluate(task_class)
         self._forget_changes()
@@ -180,7 +180,7 @@ class ClaimableTasks:
                     break
             self._count(task_class, self._statuses[task_class])
 
-    def pools_of(self, task: Task) -> Iterable[Pool]:
+    def pools_of(self, task: Task) -> Iterable[SlotPool]:
         """Return the pools that can claim an unfinished task. It has none unless it is in the ready queue."""
         task_class = self._store.ready.find_class(task) if task.state is READY else None
         if task_class is None:
@@ -260,7 +260,7 @@ class ClaimableTasks:
         if status is None:
             status = self._statuses[task_class] = ClassStatus(self._begin_code_checks(task_class))
         task = store.by_seq[seq_in(task_class.keys.head[0])]
-        pools: list[Pool] = []
+        pools: list[SlotPool] = []
         awaited: set[Scope] = set()
         for session in store.sessions.records.values():
             if handler not in session.info.handlers:
@@ -283,7 +283,7 @@ class ClaimableTasks:
         self,
         task_class: SchedulingClass,
         status: ClassStatus,
-        pools: tuple[Pool, ...],
+        pools: tuple[SlotPool, ...],
         awaited: frozenset[Scope],
         scopes: tuple[Scope, ...],
     ) -> None:

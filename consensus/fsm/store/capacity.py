@@ -88,16 +88,16 @@ def is_async(store: Store, handler: str, peer: str) -> bool:
     return declaration is not None and declaration.is_async and declaration.isolation != "process"
 
 
-class Pool(NamedTuple):
+class SlotPool(NamedTuple):
     """The slots of one peer that either its sync or its async handlers share."""
 
     peer: str
     is_async: bool
 
 
-def pool_of(store: Store, session: PeerSession, handler: str) -> Pool:
+def pool_of(store: Store, session: PeerSession, handler: str) -> SlotPool:
     """Return the pool that attempts of a handler use. A peer without a separate async limit has only one."""
-    return Pool(session.peer, bool(session.info.async_slots) and is_async(store, handler, session.peer))
+    return SlotPool(session.peer, bool(session.info.async_slots) and is_async(store, handler, session.peer))
 
 
 def slot_usage(store: Store, session: PeerSession, for_async: bool) -> SlotUsage:

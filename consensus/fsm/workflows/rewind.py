@@ -79,7 +79,7 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
         record.has_started = False
         record.has_choice = choice is not None
         if runtime.summary.dropped_signals:
-            signals.deliver_handover(store, unread_signals.withdraw_dropped(store, task, record))
+            signals.deliver_passed(store, unread_signals.withdraw_dropped(store, task, record))
     if starts_again:
         _start_again(store, task, record)
     elif record is not None:

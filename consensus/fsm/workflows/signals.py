@@ -24,14 +24,14 @@ def hand_over_unread(store: Store, task: Task, state: State) -> None:
     record = journals.find_open(store, task.id)
     if record is None or not record.signals:
         return
-    deliver_handover(store, unread_signals.hand_over(store, task, record, state))
+    deliver_passed(store, unread_signals.hand_over(store, task, record, state))
 
 
-def deliver_handover(store: Store, handover: unread_signals.Handover | None) -> None:
+def deliver_passed(store: Store, passed: unread_signals.PassedSignals | None) -> None:
     """Append the signals that one run has passed on to the journal of the run that receives them."""
-    if handover is not None:
-        for signal in handover.signals:
-            journals.deliver(store, handover.receiver, signal)
+    if passed is not None:
+        for signal in passed.signals:
+            journals.deliver(store, passed.receiver, signal)
 
 
 def send_signal(store: Store, command: SendSignal, child: str = "") -> None:

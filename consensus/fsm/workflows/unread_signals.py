@@ -53,10 +53,10 @@ class JournalSignals(NamedTuple):
     unread: dict[int, Signalled]
 
 
-class Handover(NamedTuple):
+class PassedSignals(NamedTuple):
     """The signals that the caller must deliver to a run that already has a journal.
 
-    This is unrelated to the handover of an attempt. `signals.deliver_handover` performs the delivery.
+    `signals.deliver_passed` performs the delivery.
     """
 
     receiver: WorkflowRecord
@@ -198,7 +198,7 @@ def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list
     return record.length, []
 
 
-def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> Handover | None:
+def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) -> PassedSignals | None:
     """Settle the updates of a workflow that ends in `state`, and pass its unread signals with start to the next run.
 
     The next run is an existing workflow with the same unique key, or else a new one, whose task is queued in
@@ -250,17 +250,17 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     for position, signal in passed.items():
         backlogs.add(store, record, found.entries[position].at_ms, signal)
 
-    handover = None
+    for_next_run = None
     if record.backlog_signals:
         if receiver is None:
             next_run = _create_next_run(store, task, record, dropped_until if next_must_fail else None)
         else:
             next_run = journals.open_journal(store, store.tasks.records[receiver])
         runtime.summary = replace(runtime.summary, next_run=next_run.task)
-        handover = _pass_backlog(store, record, next_run)
+        for_next_run = _pass_backlog(store, record, next_run)
         _withdraw(store, record, found, SignalsWithdrawn(tuple(passed), next_run.task))
     _withdraw(store, record, found, SignalsWithdrawn(tuple(refused)))
-    return handover
+    return for_next_run
 
 
 def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:
@@ -313,7 +313,7 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
     return next_run
 
 
-def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> Handover | None:
+def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> PassedSignals | None:
     """Give the backlog and the pending updates of a workflow to the next run.
 
     If the next run's journal is empty, it takes over the backlog as a whole, and the result is None. Otherwise, the
@@ -326,10 +326,10 @@ def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord
         backlogs.transfer(store, record, next_run)
         return None
     removed = [backlogs.remove(store, record, number) for number in list(backlogs.list_numbers(store, record))]
-    return Handover(next_run, [replace(each.signal, backlog_number=0) for each in removed])
+    return PassedSignals(next_run, [replace(each.signal, backlog_number=0) for each in removed])
 
 
-def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handover | None:
+def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> PassedSignals | None:
     """Take the dropped signals from a run that is being retried, if it must wait for another run with its unique key.
 
     A retry cannot start until the other run has ended. That run may be waiting for these very signals, or may never
@@ -347,7 +347,7 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Handov
         return None  # The retry's replay needs them to take the same path.
     _withdraw(store, record, found, SignalsWithdrawn(tuple(dropped), receiver))
     signals = [replace(signal, backlog_number=0) for signal in dropped.values()]
-    return Handover(journals.open_journal(store, store.tasks.records[receiver]), signals)
+    return PassedSignals(journals.open_journal(store, store.tasks.records[receiver]), signals)
 
 
 def _list_noticed(found: JournalSignals) -> set[str]:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import find_successors, find_woken
 from quorate.consensus.fsm.queries import claimable, reservations
-from quorate.consensus.fsm.store.capacity import Pool
+from quorate.consensus.fsm.store.capacity import SlotPool
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
 from quorate.consensus.protocol.commands import (
     CloseSession,
@@ -32,7 +32,7 @@ from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 from tests.mutation.scenarios.harness import ScenarioCluster
 
 FOR_EVER_MS = 1 << 40
-ON_A = Pool("a", is_async=False)
+ON_A = SlotPool("a", is_async=False)
 NEEDS_GPU = TaskOptions(requires={"gpu": 1_000})
 
 
@@ -41,7 +41,7 @@ def open_peer(log: LogHarness, peer: str = "a", handlers: tuple[str, ...] = ("h"
     return log
 
 
-def counts_of(log: LogHarness) -> dict[Pool, int]:
+def counts_of(log: LogHarness) -> dict[SlotPool, int]:
     check_claimable(log.machine)
     return log.machine.claimable.counts
 
@@ -54,7 +54,7 @@ def test_counts_follow_pauses_and_sessions() -> None:
     assert counts_of(log) == {ON_A: 1}
     open_peer(log, "b", ("h", "g"))
     log.done(Pause("peer", "a"))
-    assert counts_of(log) == {Pool("b", is_async=False): 2}
+    assert counts_of(log) == {SlotPool("b", is_async=False): 2}
     log.done(CloseSession("b", 1), "b")
     assert counts_of(log) == {}
     log.done(Resume("peer", "a"))

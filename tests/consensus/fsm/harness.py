@@ -15,7 +15,7 @@ from quorate.consensus.fsm.records.core import Tombstone
 from quorate.consensus.fsm.records.history import HistoryIndex
 from quorate.consensus.fsm.records.sort_keys import seq_in
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
-from quorate.consensus.fsm.store.capacity import Pool
+from quorate.consensus.fsm.store.capacity import SlotPool
 from quorate.consensus.fsm.store.tables import AnyTable, Tables
 from quorate.consensus.fsm.store.throttles import ThrottleQueue
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
@@ -358,7 +358,7 @@ def check_claimable(machine: StateMachine) -> None:
     store, claimable = machine._store, machine.claimable
     while claimable.unchecked:
         claimable.check_code()
-    expected = Counter[Pool]()
+    expected = Counter[SlotPool]()
     for task_class in store.ready.list_classes():
         for task in [store.by_seq[seq_in(key)] for key in task_class.keys]:
             pools = [

@@ -35,7 +35,7 @@ def lose_backlog_of_ended_run(patch: Patcher) -> None:
     """Pass on only the signals that a run has loaded into its journal."""
     hand_over = unread_signals.hand_over
 
-    def mutated(store: Store, task: Task, record: WorkflowRecord, state: State) -> unread_signals.Handover | None:
+    def mutated(store: Store, task: Task, record: WorkflowRecord, state: State) -> unread_signals.PassedSignals | None:
         for number in list(backlogs.list_numbers(store, record)):
             updates.settle(store, backlogs.remove(store, record, number).signal.update, "unread")
         return hand_over(store, task, record, state)
