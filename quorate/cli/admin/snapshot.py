@@ -231,6 +231,8 @@ def restore(backup: Path, file: Path, peer_id: str | None) -> None:
         summary = restore_backup(config, peer_id, backup)
     _warn_about_lost_values(summary)
     click.echo(f"Restored {summary.live_tasks} unfinished and {summary.ended_tasks} finished tasks on {peer_id}.")
+    if config.tls is not None or config.tokens is not None:
+        click.echo("Revoke the tokens and certificates again that you have revoked since the backup.")
     click.echo(describe_next_steps(config, peer_id))
 
 

@@ -79,9 +79,9 @@ def _advise(error: QuorateError) -> tuple[str, ExitCode]:
             return f"Run `quorate task show {error.task}` for details.", ExitCode.FAILED
         case ConnectError():
             return (
-                "Start the peers with `quorate dev MODULE` or `quorate up FILE`, or set their addresses with "
-                "--endpoints or QUORATE_ENDPOINTS. For a lone peer, use --data or QUORATE_DATA. For a TLS cluster, "
-                "--cluster FILE provides addresses and certificates."
+                "Start the peers with `quorate peer`, `quorate dev MODULE` or `quorate up FILE`, or set their "
+                "addresses with --endpoints or QUORATE_ENDPOINTS. For a lone peer, use --data or QUORATE_DATA. For a "
+                "TLS cluster, --cluster FILE provides addresses and certificates."
             ), ExitCode.CANNOT_CONNECT
         case OutcomeUnknownError():
             return "The request may have been applied. It is safe to retry with the same --key.", ExitCode.UNKNOWN
