@@ -100,9 +100,13 @@ def _check_restarted(client: Client, connect: Connect, peer: str, before: Member
     """Return the reason why the peer's restart is incomplete, or an empty string."""
     member = next(member for member in client.cluster().peers if member.id == peer)
     # A peer's incarnation increases each time that it starts.
-    if member.incarnation <= before.incarnation:
-        return f"{peer} has not been restarted by the command"
-    return _check_health(client, connect)
+    if member.incarnation > before.incarnation:
+        return _check_health(client, connect)
+    # The other peers learn of the new incarnation only when the peer has loaded its handlers, so ask the peer itself.
+    with connect(before.http or "") as direct:
+        if direct.cluster().incarnation > before.incarnation:
+            return f"{peer} has restarted, but cannot run tasks; its log has the cause, such as an import error"
+    return f"{peer} has not been restarted by the command"
 
 
 def _wait_for(check: Callable[[], str], timeout_s: float, drained: str) -> None:

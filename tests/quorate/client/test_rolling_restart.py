@@ -15,9 +15,12 @@ SHORT = RestartTimeouts(drain_s=1.0, ready_s=0.3)
 
 
 class FakeRestartCluster:
-    """Three peers led by `b`. The `broken` peer never becomes ready again, and the `stuck` peer ignores restarts."""
+    """Three peers led by `b`. The `broken` peer never becomes ready again, and the `stuck` peer ignores restarts.
 
-    def __init__(self, broken: str = "", stuck: str = "") -> None:
+    The `unloaded` peer restarts, but cannot load its handlers, so only the peer itself knows its new incarnation.
+    """
+
+    def __init__(self, broken: str = "", stuck: str = "", unloaded: str = "") -> None:
         self.members: dict[str, dict[str, Any]] = {
             peer: {"http": f"http://{peer}:1", "incarnation": 1} for peer in "abc"
         }
@@ -25,6 +28,7 @@ class FakeRestartCluster:
         self.done: list[str] = []
         self._broken = broken
         self._stuck = stuck
+        self._unloaded = unloaded
         self.operations = self
 
     def roll(self, *peers: str) -> list[tuple[str, str]]:
@@ -42,7 +46,10 @@ class FakeRestartCluster:
         peer = http[7]
         role = "leader" if peer == self.leader else "follower"
         ready = peer != self._broken or self.members[peer]["incarnation"] == 1
-        return cluster_info(peer=peer, ready=ready, role=role, commit_index=5_000, applied_index=4_990)
+        incarnation = 1 + (peer != self._stuck and f"restart {peer}" in self.done)
+        return cluster_info(
+            peer=peer, ready=ready, role=role, commit_index=5_000, applied_index=4_990, incarnation=incarnation
+        )
 
     def drain(self, peer: str, timeout_s: float, reason: str) -> None:
         assert timeout_s == SHORT.drain_s
@@ -56,7 +63,7 @@ class FakeRestartCluster:
     def restart(self, peer: str, http: str) -> None:
         assert http == f"http://{peer}:1"
         self.done.append(f"restart {peer}")
-        if peer != self._stuck:
+        if peer not in (self._stuck, self._unloaded):
             self.members[peer]["incarnation"] += 1
 
 
@@ -69,7 +76,11 @@ def test_peers_restart_one_at_a_time_with_leader_last() -> None:
 
 @pytest.mark.parametrize(
     ("site", "message"),
-    [(FakeRestartCluster(broken="a"), "a is not ready"), (FakeRestartCluster(stuck="a"), "a has not been restarted")],
+    [
+        (FakeRestartCluster(broken="a"), "a is not ready"),
+        (FakeRestartCluster(stuck="a"), "a has not been restarted"),
+        (FakeRestartCluster(unloaded="a"), "a has restarted, but cannot run tasks"),
+    ],
 )
 def test_failed_restart_aborts_and_leaves_peer_drained(site: FakeRestartCluster, message: str) -> None:
     with pytest.raises(RollingRestartError, match=message) as raised:
