@@ -380,7 +380,7 @@ def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withd
         return
     if withdrawal.next_run:
         # Two groups keep their values. The first few are for people who inspect the journal of the ended run (see
-        # docs/reference/limits.md). The noticed ones are for a replay of the run as it happened, for example by
+        # `quorate docs reference/limits`). The noticed ones are for a replay of the run as it happened, for example by
         # `quorate task replay`, which converts them again.
         noticed = _list_noticed(found)
         surplus = withdrawal.positions[backlogs.FIRST_PAGE_SIGNALS :]
