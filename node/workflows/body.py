@@ -73,8 +73,11 @@ from quorate.scheduling.workflows.published import ObsoleteNamesError
 
 POLLS_MAX = 100_000
 """How often a body may poll one thing without waiting in between."""
-_HANDLED_AT = "_quorate_handled_at"
-"""The attribute in which an exception has the request count at which the code first handled it."""
+_HANDLED_AT = "__quorate_handled_at__"
+"""The attribute in which an exception has the request count at which the code first handled it.
+
+Attributes with such names are not recorded with an error. A parent would otherwise take its child's count for its own.
+"""
 
 
 class _HandleInBody(HasOutput[Any]):
