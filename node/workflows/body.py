@@ -1024,7 +1024,6 @@ class Body:
         in `report.interventions` makes the driver hold the workflow, and the operator's release fires `replay.release`.
         """
         saga.block.add(call)
-        saga.block.compensations.insert(0, call)  # They run in reverse, but are listed in the order of registration.
         # If a deploy has made the saga fail, this new call diverges from the journal. Its cause then explains why.
         if not self.replay.recorded.has_current_round(call):
             described = pass_on_error(raised)

@@ -1,7 +1,7 @@
 """Decides whether the manual retry of a workflow is safe, and describes what it would do.
 
 Invariant: without the operator's choice, a retry repeats no successful call that was not undone, and it overlooks no
-call that the workflow has made after its error.
+call that the workflow has made after its error, nor a compensation that may have undone a call before its saga.
 """
 
 from collections.abc import Iterable
@@ -34,18 +34,18 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     repeats: CallNames = ()
     """The calls that may have taken effect, were not undone, and run again in a retry from the failure."""
     after_error: CallNames = ()
-    """The calls and replies that followed the error, other than the compensations of calls that the retry repeats."""
+    """The calls and replies that followed the error, other than compensations."""
     completed: CallNames = ()
     """All calls that may have taken effect and were not undone. A retry from the start repeats them."""
-    idle_compensations: CallNames = ()
-    """The compensations without a successful call in their saga. One may have been meant for a call before the saga."""
+    maybe_undone: CallNames = ()
+    """The calls before a saga that one of its compensations may have undone. A retry from the failure skips them."""
     expired: CallNames = ()
     """The child workflows that must start again, because the history no longer has their journals."""
 
     @property
     def is_safe(self) -> bool:
         """Whether a retry from the failure needs no choice."""
-        return not (self.after_error or self.repeats or self.expired)
+        return not (self.after_error or self.repeats or self.maybe_undone or self.expired)
 
     def including(self, child: "RetryPoint") -> "RetryPoint":
         """Add the risks of a child workflow that the retry continues."""
@@ -53,7 +53,7 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
             self,
             repeats=select_names(self.repeats + child.repeats),
             after_error=select_names(self.after_error + child.after_error),
-            idle_compensations=select_names(self.idle_compensations + child.idle_compensations),
+            maybe_undone=select_names(self.maybe_undone + child.maybe_undone),
             expired=select_names(self.expired + child.expired),
         )
 
@@ -88,8 +88,8 @@ def assess_retry(point: RetryPoint, obstacle: Obstacle, choice: RetryFrom | None
         return RetryEffect(description, needs)
 
     description = f"continue at `{point.call}`" if point.call else "find no failed call to repeat, and replay the code"
-    if point.idle_compensations:
-        description += f", assuming that {_join(point.idle_compensations)} undid nothing from before the saga"
+    if point.maybe_undone:
+        description += f" without repeating {_join(point.maybe_undone)}, which a compensation may have undone"
     if point.after_error:
         description += f", although {_join(point.after_error)} ran after the error"
     if point.repeats:

@@ -16,7 +16,6 @@ Invariant: the result depends only on what the code does, so every replay agrees
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from itertools import zip_longest
 from typing import NamedTuple
 
 from quorate.scheduling.model.journal import Raised
@@ -42,8 +41,6 @@ class SagaBlock:
     """The calls for which a compensation was registered."""
     unpaired_compensations: int = 0
     """The registered compensations that no call has followed yet."""
-    compensations: list[Call] = field(default_factory=list)
-    """The block's own compensations, once they have run, in the order of their registration and so of `paired`."""
     compensated_at: int = 0
     """The request count before the first compensation."""
 
@@ -67,30 +64,16 @@ class SagaBlock:
         # each compensation after its call. `release` would then be paired with the wrong call.
         return self.paired if first in self.paired else []
 
-    def list_idle_compensations(self, may_have_effect: Set[TaskId]) -> list[Call]:
-        """List the compensations that have run although their call has had no effect or was never made.
-
-        Such a compensation may have been meant for a call before the block, which a retry would not make again.
-        """
-        pairs = zip_longest(self.compensations, self.paired)
-        return [undo for undo, call in pairs if call is None or call.id not in may_have_effect]
-
-    def list_outward_compensations(self, completed: Sequence[Call]) -> list[Call]:
-        """List the compensations that appear to undo one of the `completed` calls from before the block.
-
-        In `payment = charge()`, followed by a saga with `undo(refund, payment); ship()`, a retry would ship a refunded
-        order. The evidence is an argument that an earlier call has received or returned, and no call in the block has.
-        """
-        earlier_values: set[str] = set()
-        for call in completed:
-            if call.number <= self.entered_at:
-                earlier_values |= list_argument_digests(call.record.fingerprint)
-                if call.outcome is not None and call.outcome.result:
-                    earlier_values |= list_result_digests(call.outcome.result)
+    def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
+        """Return the digests of the compensations' arguments that no successful call in the block has received."""
+        digests: set[str] = set()
         for call in self.calls:
-            if call.record.can_take_effect:
-                earlier_values -= list_argument_digests(call.record.fingerprint)
-        return [undo for undo in self.compensations if earlier_values & list_argument_digests(undo.record.fingerprint)]
+            if call.record.compensates:
+                digests |= list_argument_digests(call.record.fingerprint)
+        for call in self.calls:
+            if call.record.can_take_effect and call.id in may_have_effect:
+                digests -= list_argument_digests(call.record.fingerprint)
+        return digests
 
 
 class Sagas:
@@ -228,21 +211,39 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     completed = [call for call in calls if call.id in run.may_have_effect and call not in undone]
     after_error = [call.record.name for call in calls if call.number > run.error_at]
     after_error += [answer.name for answer in run.answers.values() if answer.number > run.error_at]
-    # The retry keeps the result of a call before the saga, so the operator must know if a compensation has undone it.
-    after_error += [undo.record.name for block in sagas for undo in block.list_outward_compensations(completed)]
 
     in_sagas = {call for block in sagas for call in block.calls}
     failed = [call for call in calls if call in in_sagas or call.id in run.causes]
     # If the body itself has raised the error, no call has caused it, so name the first one that the retry repeats.
     first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
-    # A compensation is *idle* if its call had no effect. Idle compensations are not reported if `repeats` has a call:
-    # the operator must then confirm the retry anyway, and the pairing of calls and compensations may be wrong.
-    idle = [] if repeats else [undo for block in sagas for undo in block.list_idle_compensations(run.may_have_effect)]
+    kept = [call for call in completed if call not in in_sagas]
     return RetryPoint(
         call=first_calls[0].record.name if first_calls else "",
         repeats=select_names(repeats),
-        idle_compensations=select_names([undo.record.name for undo in idle]),
+        maybe_undone=select_names([call.record.name for call in _list_maybe_undone(run, sagas, kept)]),
         after_error=select_names(after_error),
         completed=select_names([call.record.name for call in completed]),
     )
+
+
+def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequence[Call]) -> list[Call]:
+    """List the `kept` calls that precede a saga, and that one of its compensations may have undone.
+
+    With `charge(order)`, followed by a saga with `undo(refund, order); ship(order)`, a retry would ship a refunded
+    order. The code does not say which call a compensation undoes, so the evidence is an argument of the compensation
+    that an earlier call has received or returned, and that no successful call in the saga explains.
+    """
+    saga_starts: dict[str, int] = {}  # For each such argument, the start of the last saga that has it.
+    for block in sorted(sagas, key=lambda block: block.entered_at):
+        saga_starts |= dict.fromkeys(block.list_unexplained_arguments(run.may_have_effect), block.entered_at)
+    if not saga_starts:
+        return []
+    maybe_undone = []
+    for call in kept:
+        digests = list_argument_digests(call.record.fingerprint)
+        if call.outcome is not None and call.outcome.result:
+            digests |= list_result_digests(call.outcome.result)
+        if any(call.number <= saga_starts.get(digest, 0) for digest in digests):
+            maybe_undone.append(call)
+    return maybe_undone

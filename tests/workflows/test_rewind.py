@@ -331,21 +331,10 @@ def test_choice_leaves_a_workflow_that_has_failed_since_the_preview(cluster: Clu
     assert cluster.bulk.retry(all=True, from_="start", cursor=preview.cursor).matched == 0
 
 
-def test_preview_names_a_compensation_that_may_have_undone_a_call_before_its_saga(services: Services) -> None:
-    def order() -> None:
-        services.sync["reserve"]()
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
-            services.sync["ship"]()
-
-    effect = "continue at `ship`, assuming that `release` undid nothing from before the saga"
-    assert read_advice(services.fail(order)) == (effect, None)
-
-
 @pytest.mark.parametrize("evidence", ["result", "field of the result", "argument"])
-@pytest.mark.parametrize("reserves", [False, True])
+@pytest.mark.parametrize("shape", ["ship", "ship with the value", "reserve and ship"])
 def test_compensation_with_a_value_of_a_call_before_its_saga_needs_a_choice(
-    cluster: Cluster, services: Services, evidence: str, reserves: bool
+    cluster: Cluster, services: Services, evidence: str, shape: str
 ) -> None:
     @quorate.step("pay")
     def pay(key: str) -> dict[str, str]:
@@ -354,28 +343,70 @@ def test_compensation_with_a_value_of_a_call_before_its_saga_needs_a_choice(
 
     def order() -> None:
         payment = pay("key-1")
-        values = {"result": payment, "field of the result": payment["id"], "argument": "key-1"}
+        value = {"result": payment, "field of the result": payment["id"], "argument": "key-1"}[evidence]
         with quorate.saga() as undo:
-            undo(services.sync["set_status"], values[evidence])
-            if reserves:
+            undo(services.sync["set_status"], value)
+            if shape == "reserve and ship":
                 undo(services.sync["release"], "order-1")
                 services.sync["reserve"]("order-1")
-            services.sync["ship"]("order-1")
+            services.sync["ship"](value if shape == "ship with the value" else "order-1")
 
     handle = services.fail(order)
-    effect, needs = read_advice(handle)
-    assert needs == "failure"
-    assert effect is not None
-    assert effect.endswith("although `set_status` ran after the error")
-    assert cluster.bulk.retry(all=True).reasons == {"needs_choice": 1}
+    point = "reserve" if shape == "reserve and ship" else "ship"
+    effect = f"continue at `{point}` without repeating `pay`, which a compensation may have undone"
+    check_needs_choice(cluster, handle, effect)
 
     handle.retry(from_="start")
     handle.result()
     assert services.ledger.count("pay key-1") == 2
-    assert services.ledger[-1] == "ship order-1"
+    assert services.ledger[-1].startswith("ship")
 
 
-def test_compensation_may_share_an_earlier_value_with_the_calls_of_its_saga(services: Services) -> None:
+def test_compensation_in_a_child_with_a_value_of_an_earlier_call_needs_a_choice(
+    cluster: Cluster, services: Services
+) -> None:
+    @quorate.workflow("delivery")
+    def delivery(number: int) -> None:
+        services.sync["charge"](number)
+        with quorate.saga() as undo:
+            undo(services.sync["set_status"], number)
+            services.sync["ship"](number)
+
+    cluster.register(delivery)
+    effect = "continue at `delivery` without repeating `charge`, which a compensation may have undone"
+    check_needs_choice(cluster, services.fail(lambda: delivery(7)), effect)
+
+
+@pytest.mark.parametrize("handling", ["saga", "except"])
+def test_error_that_a_child_has_handled_does_not_move_the_point_of_its_parent(
+    cluster: Cluster, services: Services, handling: str
+) -> None:
+    @quorate.workflow("delivery")
+    def delivery() -> None:
+        if handling == "saga":
+            services.reserve_and_ship()
+        try:
+            services.sync["ship"]()
+        except ConnectionError:
+            quorate.sleep(1)
+            raise
+
+    def order() -> None:
+        for number in range(3):
+            services.sync["charge"](number)
+        quorate.sleep(HOUR)
+        delivery()
+
+    cluster.register(delivery)
+    handle = services.fail(order)
+    assert read_advice(handle) == ("continue at `delivery`", None)
+    assert not any("handled" in name for name in vars(handle.exception()))
+    retried_at = cluster.now
+    handle.retry().result()
+    assert cluster.now - retried_at < HOUR.total_seconds()
+
+
+def test_compensation_may_share_an_earlier_value_with_a_successful_call_of_its_saga(services: Services) -> None:
     @quorate.step("load")
     def load(number: int) -> dict[str, int]:
         return {"number": number}

@@ -294,6 +294,8 @@ class _Explainer:
         else:
             choice = "" if effect.needs is None else f' and {{"from": "{effect.needs}"}}'
             yield f"a retry would {effect.description}"
+            if effect.needs == "failure":
+                choice += ' if that is right, or {"from": "start"} to repeat every call'
             yield f"retry it with POST /v1/tasks/{task.id}/retry{choice}"
 
     def _time_limits(self) -> Iterator[str]:
