@@ -91,7 +91,9 @@ def exhaust():
 def convert(how):
     if how == "crash":
         os._exit(1)
-    return 1 // len(how)
+    if not how:
+        raise ValueError("empty")
+    return 1
 """
 
 SUBMISSIONS = """
@@ -213,10 +215,11 @@ def test_explicit_pool_size_is_kept(project: Project) -> None:
 
 def test_table_of_task_states_is_right_after_a_crash_and_a_cancellation(project: Project) -> None:
     waiting = ("pending", None, False)
-    before = [("succeeded", "1", False), ("failed", None, False), ("running", None, False), waiting, waiting]
+    error = "ValueError('empty')"
+    before = [("succeeded", "1", False), ("failed", error, False), ("running", None, False), waiting, waiting]
     after = [
         ("succeeded", "1", True),
-        ("failed", None, True),
+        ("failed", error, True),
         ("failed", None, True),
         ("cancelled", None, True),
         waiting,
