@@ -70,7 +70,7 @@ writer.flush_file = hanging(writer.flush_file)
 """
 
 SHORT_LIVED_TOMBSTONES = """
-from quorate.consensus.fsm.tasks import tombstones
+from quorate.consensus.fsm.history import tombstones
 tombstones.TOMBSTONE_MS = tombstones.MIN_TOMBSTONE_MS = 0
 """
 
