@@ -15,8 +15,6 @@ from quorate import termination as _termination  # noqa: F401 - it must precede 
 import importlib
 from typing import TYPE_CHECKING
 
-from quorate import errors
-
 _LAZY_MODULES = {
     "quorate.client.aio": ["AsyncClient"],
     "quorate.client.aio_handle": ["AsyncHandle"],
@@ -33,7 +31,25 @@ _LAZY_MODULES = {
     "quorate.conversion.extensions": ["register_type"],
     "quorate.conversion.plain": ["ConversionError"],
     "quorate.cron": ["Cron"],
-    "quorate.errors": errors.__all__,
+    "quorate.errors": [
+        "ConflictError",
+        "ConnectError",
+        "IncompleteListWarning",
+        "InvalidResponseError",
+        "LeaseLostError",
+        "NoQuorumError",
+        "NotFoundError",
+        "OutcomeUnknownError",
+        "PipelineError",
+        "QuorateError",
+        "RequestRejectedError",
+        "TaskCancelledError",
+        "TaskFailedError",
+        "ThrottleDeadlockError",
+        "UpdateRejectedError",
+        "UpdateUnansweredError",
+        "UpdateUnreadError",
+    ],
     "quorate.node.embedded": ["Peer"],
     "quorate.scheduling.model.breaker": ["Breaker"],
     "quorate.scheduling.model.hooks": [
@@ -63,7 +79,7 @@ _LAZY_MODULES = {
     ],
 }
 _LAZY_EXPORTS = {name: module for module, names in _LAZY_MODULES.items() for name in names}
-_SUBMODULES = ("context", "patterns")
+_SUBMODULES = ("context", "errors", "patterns")
 
 if TYPE_CHECKING:
     from quorate.client.aio import AsyncClient as AsyncClient
