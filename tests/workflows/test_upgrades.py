@@ -7,7 +7,7 @@ import pytest
 
 import quorate
 from quorate import patterns
-from quorate.consensus.fsm.workflows import journals
+from quorate.consensus.fsm.records import workflows
 from quorate.consensus.protocol import levels
 from quorate.node.handlers import builtin_workflows
 from quorate.node.workflows import run
@@ -45,7 +45,7 @@ def raise_error(*_args: Any, **_kwargs: Any) -> None:
 DECODE_NUMBER = msgspec.json.Decoder(int).decode
 RELEASES: dict[str, list[tuple[object, str, object]]] = {
     "has the runtime version": [(run, "levels", OlderLevels)],
-    "cannot decode the journal": [(journals, "_decode", msgspec.msgpack.Decoder(list[int]).decode)],
+    "cannot decode the journal": [(workflows, "_decode_entries", msgspec.msgpack.Decoder(list[int]).decode)],
     "ValidationError": [(arguments, "_decode_fingerprint", DECODE_NUMBER), (arguments, "DIGEST_BYTES", 7)],
     "KeyError": [(RecordedValues, "read_result", raise_error)],
     "planted": [(Replay, "load", raise_error)],
