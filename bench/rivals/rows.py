@@ -122,6 +122,7 @@ ROWS = {
     "children-100": _workflow(
         "50 workflows of 100 children", "children/s", Target(1, baseline="children-10"), pace="long"
     ),
+    "blocking-200": _workflow("200 blocking workflows of 2 s, on 48 threads", "s", None, pace="long"),
     "async-200": _workflow("200 async workflows of 2 s", "s", Target(1.1, "dbos"), pace="long"),
     # This is the last row of its setup, so that the threads and memory that it leaves behind affect no other.
     "async-2000": _workflow("2,000 async workflows of 2 s", "s", Target(1, "dbos"), pace="long"),

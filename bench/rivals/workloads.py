@@ -244,6 +244,7 @@ class WorkflowWorkloads:
         workloads: dict[str, Callable[[], float]] = {
             "workflow": self._single_workflow_ms,
             "workflows": lambda: self._calls_per_s("steps", WORKFLOW_STEPS, WORKFLOWS),
+            "blocking-200": lambda: self._duration_s("blocking_steps", SLOW_STEPS, 200),
             "async-200": lambda: self._duration_s("slow_steps", SLOW_STEPS, 200),
             "async-2000": lambda: self._duration_s("slow_steps", SLOW_STEPS, 2_000),
             "children-10": lambda: self._calls_per_s("children", 10, PARENT_WORKFLOWS),

@@ -319,6 +319,7 @@ def test_lost_signal_fails_the_run(engine: Engine) -> None:
 @pytest.mark.parametrize(
     ("row", "name", "length", "count"),
     [
+        ("blocking-200", "blocking_steps", 2, 200),
         ("async-200", "slow_steps", 2, 200),
         ("async-2000", "slow_steps", 2, 2_000),
         ("children-10", "children", 10, 50),

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import time
 
 from dbos import DBOS
 
@@ -31,6 +32,20 @@ async def slow_steps(count: int) -> int:
     number = 0
     for _ in range(count):
         number = await increment_slowly(number)
+    return number
+
+
+@DBOS.step()
+def increment_blocking(number: int) -> int:
+    time.sleep(SLOW_STEP_S)
+    return number + 1
+
+
+@DBOS.workflow()
+def blocking_steps(count: int) -> int:
+    number = 0
+    for _ in range(count):
+        number = increment_blocking(number)
     return number
 
 
