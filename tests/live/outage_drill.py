@@ -142,10 +142,12 @@ class OutageDrill:
         self.report(f"the repeated action retried {report.done} tasks, and left {report.reasons}")
 
     def repair_with_choice(self) -> None:
-        """Continue the workflows that have made a call after their error, which the default retry has left."""
+        """Continue the workflows that the default retry has left, because they need a choice."""
         left = Counter(task.handler for task in self.client.tasks(open_failures=True))
-        # A parallel branch can make its next call while the saga of the other one compensates.
-        assert set(left) <= {shop.call_after_error.name, shop.failing_saga_in_branch.name}, left
+        # A parallel branch can make its next call while the saga of the other one compensates. A saga that is
+        # cancelled before its first call has succeeded may have compensated for the other branch's earlier call.
+        branches = {shop.failing_saga_in_branch.name, shop.cancelled_saga_in_branch.name}
+        assert set(left) <= {shop.call_after_error.name, *branches}, left
         assert left[shop.call_after_error.name] == sum([account == "delayed" for _, account in self._expected]), left
         report = self.client.bulk.retry(from_="failure", error="ConnectionError")
         assert report.matched == report.done == left.total(), report
