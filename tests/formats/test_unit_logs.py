@@ -29,7 +29,7 @@ def group_by_module() -> dict[str, list[UnitLog]]:
 
 
 LOGS = group_by_module()
-THROTTLES, PAUSES = "tasks/test_workflow_throttles", "resources/test_quotas_throttles_pauses"
+THROTTLES, PAUSES = "workflows/test_workflow_throttles", "resources/test_quotas_throttles_pauses"
 
 
 def list_divergences(module: str) -> list[str]:
