@@ -16,7 +16,7 @@ Invariants:
 - No attempt fails or uses a retry because a neighbour has ended or stalled its worker.
 - A stall does not count against the timeout of an attempt that it holds up. Pauses that are too short to be seen, which
   is less than `STALL_S` for a synchronous handler, are like any other competition for the GIL, and do count.
-- A synchronous handler or step that is within its timeout is lost only with a culprit that has exceeded its own.
+- A synchronous handler or step that is within its timeout is lost only with a suspect that has exceeded its own.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -108,8 +108,11 @@ class Containment:
 
     def _respond_to_gil_hold(self, worker: Worker, holders: Mapping[WorkerJob, Activity]) -> None:
         """Blame the holders of the GIL, or all attempts if none is known. Then kill, evacuate or retire the worker."""
-        _blame(worker, holders or dict.fromkeys(worker.running_jobs), "held the GIL")
-        if holders and all(self._clock.now() >= job.stuck_deadline for job in holders):
+        suspects = holders or dict.fromkeys([*worker.running_jobs, *worker.stopping.values()])
+        _blame(worker, suspects, "held the GIL")
+        # One stuck suspect is enough. Another may only be waiting for a lock, such as that of an import, whose owner
+        # cannot run. If it has no timeout, it would keep the worker and the holder alive forever.
+        if any(self._clock.now() >= job.stuck_deadline for job in suspects):
             self._supervisor.kill(worker, "a handler held the GIL and did not stop")
         elif any(activity.kind.must_yield for activity in holders.values()):
             # An asyncio task or a workflow's function must never run for long, so its neighbours do not wait for it.

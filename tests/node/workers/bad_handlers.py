@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import os
+import threading
 import time
 from pathlib import Path
 
@@ -42,6 +43,12 @@ def hold_gil_until_opened(path: str) -> int:
     """Open a named pipe without releasing the GIL. The signal for a dump of the stacks restarts the call."""
     ctypes.PyDLL(None).open(path.encode(), os.O_RDONLY)
     return os.getpid()
+
+
+@task("b.wait_for_lock")
+def wait_for_lock() -> None:
+    """Sleep without ever waking, like a handler that needs a lock of a thread that cannot run."""
+    threading.Event().wait()
 
 
 @task("b.hold_gil_repeatedly")

@@ -1,6 +1,7 @@
 """An attempt that blocks or ends its shared worker is named, and its neighbours are not charged for it."""
 
 import asyncio
+import itertools
 import os
 import signal
 from typing import Any
@@ -255,6 +256,26 @@ async def test_handler_that_holds_the_gil_beyond_its_timeout_fails_and_its_neigh
         assert outcome.error.type == "TimeoutError"
         assert "in hold_gil_until_opened" in outcome.error.traceback
         assert requeued(await harness.outcome(neighbour)).group_size == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_any_holder_found", [True, False])
+async def test_timed_out_holder_of_the_gil_is_killed_although_it_cannot_be_told_from_its_neighbour(
+    monkeypatch: pytest.MonkeyPatch, is_any_holder_found: bool
+) -> None:
+    monkeypatch.setattr("quorate.node.workers.pool.pool.CLEANUP_S", 0.5)
+    if not is_any_holder_found:
+        # Every thread seems to wake all the time, like one that waits for the GIL.
+        waits = itertools.count(step=100)
+        monkeypatch.setattr(health, "thread_usage", lambda _pid, _thread: ThreadUsage(0.0, next(waits)))
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=1.0) as harness:
+        neighbour = harness.start("b.wait_for_lock")
+        await harness.wait_until_started(neighbour)
+        (worker,) = harness.workers
+        await harness.wait_until(lambda: not worker.core_jobs, "the worker has room for another handler")
+        holder = start_holding(harness, timeout_s=1)
+        assert requeued(await harness.outcome(neighbour)).group_size == 1
+        assert requeued(await harness.outcome(holder)).group_size == 1
 
 
 @pytest.mark.slow
