@@ -231,7 +231,7 @@ def read_records(data: bytes) -> Iterable[tuple[OfflineRecord, int]]:
     while offset + HEADER.size <= len(data):
         size, check = HEADER.unpack_from(data, offset)
         start = offset + HEADER.size
-        offset = offset + HEADER.size + size
+        offset += HEADER.size + size
         if not size or offset > len(data) or crc32(data[start:offset]) != check:
             return
         yield msgspec.msgpack.decode(data[start:offset], type=OfflineRecord), HEADER.size + size

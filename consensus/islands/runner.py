@@ -128,7 +128,7 @@ class OfflineRunner:
 
     def _start(self, job: OfflineJob) -> None:
         job.running = True
-        job.attempts = job.attempts + 1
+        job.attempts += 1
         self.running += 1
         job.started_stamp = job.started_stamp or self.stamp()
         number = job.attempt.attempt if job.attempts == 1 else job.attempt.attempt + 1

@@ -377,8 +377,8 @@ class HistoryReader:
                     after_end = scanned_to
                     leap = 1
                 else:  # A page is unreadable, and nothing tells how many rows it has.
-                    after_end = after_end + leap
-                    leap = leap + 1 + leap // 8
+                    after_end += leap
+                    leap += 1 + leap // 8
 
     def _salvage_batch(self, sql: str, after_end: int) -> tuple[list[HistoryRow], int]:
         """Return the next intact rows, and the `end_seq` up to which the table could be read."""
@@ -391,7 +391,7 @@ class HistoryReader:
                     if (row := self._decode(decode_row, checksum, record or b"")).end_seq == end_seq > after_end:
                         rows.append(row)
                         after_end = end_seq
-                        size_bytes = size_bytes + len(record)
+                        size_bytes += len(record)
                 if size_bytes >= SCAN_BYTES:
                     return rows, after_end
             return rows, MAX_END_SEQ

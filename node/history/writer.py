@@ -197,8 +197,8 @@ class HistoryWriter:
                     if bytes_left <= 0 or (end_seq > floor_seq and ended_age > floor_age):
                         break
                     last_seq = end_seq
-                    rows_left = rows_left - 1
-                    bytes_left = bytes_left - size_bytes
+                    rows_left -= 1
+                    bytes_left -= size_bytes
             if last_seq:
                 self._connection.execute(_PRUNE.format(table), (*share, last_seq))
                 has_pruned = True

@@ -91,5 +91,5 @@ class SecureEntropy(random.SystemRandom):
             self._block = os.urandom(max(size, ENTROPY_BLOCK_BYTES))
             self._offset = 0
         start = self._offset
-        self._offset = self._offset + size
+        self._offset += size
         return int.from_bytes(self._block[start : self._offset]) >> (size * 8 - k)

@@ -754,7 +754,8 @@ class Body:
     def check_awaited(self) -> None:
         """Raise `TypeError` if the function has discarded a call without `await`, of which Python would only warn.
 
-        This also stops watching the latest coroutine, which the function has evidently kept.
+        Python finalizes a discarded coroutine at once, which sets `_unawaited_call`. If that has not happened by now,
+        the function has kept the latest coroutine, as in `call = f(); ...; await call`, so it is no longer watched.
         """
         call = self._unawaited_call
         self._unawaited_call = ""

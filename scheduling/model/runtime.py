@@ -2,7 +2,7 @@
 
 Invariants:
 - Only the state machine changes this state. A simple task has none, so unused features cost nothing.
-- The groups are frozen, and tasks share their defaults, so an unused group takes neither memory nor space in a record.
+- The groups are frozen, and tasks share their defaults, so one that was never set takes no memory or stored bytes.
 - All types are encoded by field name, and can be extended with fields that have defaults.
 """
 

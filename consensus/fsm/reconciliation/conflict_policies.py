@@ -295,8 +295,16 @@ def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None
     # If the task was purged, `_replace_result` settles the conflict and says so.
     if task is None or task.end_seq == conflict.merge_base:
         # Present the merged result as one attempt from a minority partition, so that the same code adopts it.
-        ops = (SetResult(merged.result or b"null"),)
-        result = OfflineResult(conflict.task, None, 0, merged.peer, 1, merged.started_stamp, merged.ended_stamp, ops)
+        result = OfflineResult(
+            conflict.task,
+            new=None,
+            fence=0,
+            peer=merged.peer,
+            attempts=1,
+            started_stamp=merged.started_stamp,
+            ended_stamp=merged.ended_stamp,
+            ops=(SetResult(merged.result or b"null"),),
+        )
         _replace_result(store, conflict, result, "merged")
     elif task.state in TERMINAL_STATES:
         _decide_again(store, conflict, task)

@@ -245,9 +245,9 @@ def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: Queued
     """Create a task, queue the occurrence or skip it, according to the overlap policy.
 
     If an earlier run is unfinished, `skip` skips the occurrence, `queue` lets it wait, and `replace` cancels that run.
-    `allow` creates a task regardless, up to `MAX_LIVE`. A full queue skips the occurrence too.
+    `allow` creates a task regardless, up to `MAX_LIVE`. If the queue is full, `queue` behaves like `skip`.
     """
-    store.schedules.touch(schedule.address)
+    store.schedules.touch(schedule.address)  # This covers the counters. `waiting` is indexed, so it needs `edit`.
     has_runs = bool(unfinished_runs(store, schedule))
     must_queue = overlap == "queue" and (has_runs or schedule.waiting)
     is_at_limit = len(live_tasks(store, schedule)) >= MAX_LIVE if overlap == "allow" else has_runs

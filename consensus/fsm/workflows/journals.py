@@ -135,11 +135,11 @@ def used_fraction(
     entries = record.length - record.observations + len(added)
     size_bytes = record.size_bytes - record.observation_bytes + sum(added)
     if with_signals:
-        entries = entries + record.backlog_signals
-        size_bytes = size_bytes + record.backlog_bytes
+        entries += record.backlog_signals
+        size_bytes += record.backlog_bytes
     else:
-        entries = entries - record.signals
-        size_bytes = size_bytes - record.signal_bytes
+        entries -= record.signals
+        size_bytes -= record.signal_bytes
     return max(entries / store.bounds.journal_entries, size_bytes / store.bounds.journal_bytes)
 
 

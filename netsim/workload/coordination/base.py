@@ -128,7 +128,7 @@ class CoordinationClient(SimClient):
             if connection is None:
                 self.after(RETRY_DELAY_S, try_once)
                 return
-            tries = tries + 1
+            tries += 1
             connection.label = (description, "")
             self.after(min(self._peer_timeout_s * tries, MAX_PEER_TIMEOUT_S), on_timeout, tries)
             reply = partial(self.deliver, on_outcome, connection, self.clock.monotonic())

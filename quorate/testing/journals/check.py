@@ -68,8 +68,8 @@ def replay_journals(path: str | PathLike[str], *handlers: Definition | ModuleTyp
     lines = []
     for file, journal in read_journals(Path(path)):
         findings = checker.check(journal)
-        count = count + 1
-        failed = failed + bool(findings.problems)
+        count += 1
+        failed += bool(findings.problems)
         lines += [f"{file}: {problem}" for problem in findings.problems]
         for warning in findings.warnings:
             warnings.warn(f"{file}: {warning}", ReplayWarning, stacklevel=2)

@@ -222,7 +222,7 @@ async def _apply_to_end(api: ApiClient, body: Mapping[str, Any]) -> BulkSummaryI
                 raise
             return total
         _add_counts(total, part)
-        total.unknown = total.unknown + part.unknown
+        total.unknown += part.unknown
         total.cursor = part.cursor
         total.stopped = part.stopped
         if not part.matched or part.cursor is None or total.matched >= body["limit"]:
