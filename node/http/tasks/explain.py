@@ -174,7 +174,7 @@ class _Explainer:
 
     def _held(self) -> Iterator[str]:
         task = self.task
-        advice = f"make it ready with POST /v1/tasks/{self.task.id}/ready"
+        advice = f"make it ready with `quorate task ready {task.id}`"
         if task.reason == "quarantined":
             yield f"the task is quarantined because {task.peer_failures} peers failed while running it"
             yield f"investigate, then {advice} or cancel it"
@@ -286,17 +286,18 @@ class _Explainer:
         if self.advice.is_superseded:
             yield "it cannot be retried, because it is debounced and a newer task has had its unique key"
         elif self.advice.failed_workflow:
-            yield f"retry its workflow with POST /v1/tasks/{self.advice.failed_workflow}/retry"
+            yield f"retry its workflow with `quorate task retry {self.advice.failed_workflow}`"
         elif runtime.failed_while_awaited:
             yield "its workflow has received the error, so it cannot be retried alone"
         elif (effect := self.advice.effect) is None or not runtime.has_journal:
-            yield f"retry it with POST /v1/tasks/{task.id}/retry"
+            yield f"retry it with `quorate task retry {task.id}`"
         else:
-            choice = "" if effect.needs is None else f' and {{"from": "{effect.needs}"}}'
+            choice = "" if effect.needs is None else f" --from {effect.needs}"
             yield f"a retry would {effect.description}"
+            advice = f"retry it with `quorate task retry {task.id}{choice}`"
             if effect.needs == "failure":
-                choice += ' if that is right, or {"from": "start"} to repeat every call'
-            yield f"retry it with POST /v1/tasks/{task.id}/retry{choice}"
+                advice += " if that is right, or with `--from start` to repeat every call"
+            yield advice
 
     def _time_limits(self) -> Iterator[str]:
         task = self.task

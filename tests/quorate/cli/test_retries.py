@@ -110,7 +110,7 @@ async def test_single_retry_explains_the_choice_and_rejects_a_repetition(site: S
     task = fail_workflow(site, REPORTED)
     why = await run("task", "why", task)
     assert REPORTED_EFFECT in " ".join(why.out.split())
-    assert '{"from": "failure"}' in " ".join(why.out.split())
+    assert "--from failure" in " ".join(why.out.split())
     rejected = await run("task", "retry", task)
     assert (rejected.code, "--from" in rejected.err) == (ExitCode.CONFLICT, True)
     assert json.loads((await run("-o", "json", "task", "retry", task, "--from", "failure")).out)["id"] == task

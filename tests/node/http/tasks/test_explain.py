@@ -42,7 +42,7 @@ async def test_explains_that_task_was_submitted_on_hold(site: Site) -> None:
     data = await explain(site, task)
     assert (data["state"], data["reason"]) == ("held", None)
     assert "submitted by alice as held" in data["explanation"]
-    assert f"/v1/tasks/{task}/ready" in data["explanation"]
+    assert f"quorate task ready {task}" in data["explanation"]
 
 
 async def test_explains_quarantined_task(site: Site) -> None:
@@ -276,7 +276,7 @@ async def test_explains_finished_tasks(site: Site) -> None:
     assert "failed permanently at" in data["explanation"]
     assert "GatewayDown: no response" in data["explanation"]
     assert data["plan"]["action"] == "fail"
-    assert f"/v1/tasks/{failed}/retry" in data["explanation"]
+    assert f"quorate task retry {failed}" in data["explanation"]
     assert "was cancelled at" in (await explain(site, cancelled))["explanation"]
     assert "changed my mind" in (await explain(site, cancelled))["explanation"]
 

@@ -156,7 +156,7 @@ async def test_why_endpoint_explains_waiting_tasks(site: Site) -> None:
         "blocked",
         [(first, "ready")],
     )
-    assert "/ready" in (await site.get(f"/v1/tasks/{held}/why"))[1]["explanation"]
+    assert f"quorate task ready {held}" in (await site.get(f"/v1/tasks/{held}/why"))[1]["explanation"]
     assert (await site.get(f"/v1/tasks/{later}/why"))[1]["until"] == "2033-05-18T03:33:20.000Z"
     _, data = await site.get(f"/v1/tasks/{lost}/why")
     assert (data["reason"], "shop.gone" in data["explanation"]) == ("no_suitable_peer", True)

@@ -57,7 +57,7 @@ async def test_safe_retry_needs_no_choice_and_keeps_the_id(site: Site) -> None:
     task = fail_workflow(site, SAFE)
     workflow = (await site.get(f"/v1/tasks/{task}"))[1]["workflow"]
     assert (workflow["retry_effect"], workflow["retry_needs"]) == ("continue at `ship`", None)
-    advice = f"A retry would continue at `ship`. Retry it with POST /v1/tasks/{task}/retry."
+    advice = f"A retry would continue at `ship`. Retry it with `quorate task retry {task}`."
     assert (await explain(site, task)).endswith(advice)
     status, retried = await site.post(f"/v1/tasks/{task}/retry", {})
     assert (status, retried["id"], retried["state"], retried["workflow"]["retry_effect"]) == (200, task, "ready", None)
@@ -76,7 +76,7 @@ async def test_call_after_the_error_needs_a_choice(site: Site, choice: str) -> N
 
 async def test_workflow_that_can_only_start_again_rejects_a_retry_from_the_failure(site: Site) -> None:
     task = await interrupt_cleanup(site)
-    assert '{"from": "start"}' in await explain(site, task)
+    assert "--from start" in await explain(site, task)
     status, problem = await site.post(f"/v1/tasks/{task}/retry", {"from": "failure"})
     assert status == 409
     assert "start again, because the cleanup was interrupted, and repeat `charge`" in problem["detail"]
