@@ -21,6 +21,8 @@ def failures(connection: CliConnection, namespace: str | None, limit: int) -> No
     A workflow counts once, with its failed call as the cause. To list or retry the tasks of a group, pass the last
     column to `quorate task list` or `quorate task bulk retry` as --failure-group.
 
+    A workflow whose compensation has failed is held and not failed, so `quorate status` reports it instead.
+
     In a sharded cluster, the command covers one shard. Select it with --namespace or --shard.
     """
     summary = connection.client().diagnostics.open_failures(namespace=namespace, limit=limit)

@@ -103,7 +103,7 @@ def test_failed_transfer_releases_the_money(cluster: Cluster, app: Any) -> None:
     app.bank.refused.add("pay")
     with pytest.raises(PermissionError):
         cluster.run(app.transfer, "o-1", 100)
-    assert app.bank.booked == ["reserve", "release"]
+    assert app.bank.booked == ["reserve", "reverse", "release"]
 
 
 def test_cleanup_runs_once_after_a_cancellation(cluster: Cluster, app: Any) -> None:
