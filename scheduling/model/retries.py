@@ -39,6 +39,8 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     """All calls that may have taken effect and were not undone. A retry from the start repeats them."""
     maybe_undone: CallNames = ()
     """The calls before a saga that one of its compensations may have undone. A retry from the failure skips them."""
+    undone_by: CallNames = ()
+    """Those compensations. Their names let an operator tell a refund from the release of a failed reservation."""
     expired: CallNames = ()
     """The child workflows that must start again, because the history no longer has their journals."""
 
@@ -54,6 +56,7 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
             repeats=select_names(self.repeats + child.repeats),
             after_error=select_names(self.after_error + child.after_error),
             maybe_undone=select_names(self.maybe_undone + child.maybe_undone),
+            undone_by=select_names(self.undone_by + child.undone_by),
             expired=select_names(self.expired + child.expired),
         )
 
@@ -89,7 +92,7 @@ def assess_retry(point: RetryPoint, obstacle: Obstacle, choice: RetryFrom | None
 
     description = f"continue at `{point.call}`" if point.call else "find no failed call to repeat, and replay the code"
     if point.maybe_undone:
-        description += f" without repeating {_join(point.maybe_undone)}, which a compensation may have undone"
+        description += f" without repeating {_join(point.maybe_undone)}, which {_join(point.undone_by)} may have undone"
     if point.after_error:
         description += f", although {_join(point.after_error)} ran after the error"
     if point.repeats:

@@ -64,16 +64,23 @@ class SagaBlock:
         # each compensation after its call. `release` would then be paired with the wrong call.
         return self.paired if first in self.paired else []
 
-    def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
-        """Return the digests of the compensations' arguments that no successful call in the block has received."""
-        digests: set[str] = set()
+    def find_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> dict[str, str]:
+        """Return the compensations' arguments that may be meant for a call outside the block.
+
+        The result maps the digest of each such argument to the name of its compensation. An argument is explained if a
+        successful call in the block has received it too, unless the block has more compensations than calls.
+        """
+        unexplained: dict[str, str] = {}
         for call in self.calls:
             if call.record.compensates:
-                digests |= list_argument_digests(call.record.fingerprint)
+                unexplained |= dict.fromkeys(list_argument_digests(call.record.fingerprint), call.record.name)
+        if self.unpaired_compensations:
+            return unexplained
         for call in self.calls:
             if call.record.can_take_effect and call.id in may_have_effect:
-                digests -= list_argument_digests(call.record.fingerprint)
-        return digests
+                for digest in list_argument_digests(call.record.fingerprint):
+                    unexplained.pop(digest, None)
+        return unexplained
 
 
 class Sagas:
@@ -218,32 +225,38 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
     kept = [call for call in completed if call not in in_sagas]
+    maybe_undone = _find_maybe_undone(run, sagas, kept)
     return RetryPoint(
         call=first_calls[0].record.name if first_calls else "",
         repeats=select_names(repeats),
-        maybe_undone=select_names([call.record.name for call in _list_maybe_undone(run, sagas, kept)]),
+        maybe_undone=select_names([call.record.name for call in maybe_undone]),
+        undone_by=select_names(maybe_undone.values()),
         after_error=select_names(after_error),
         completed=select_names([call.record.name for call in completed]),
     )
 
 
-def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequence[Call]) -> list[Call]:
-    """List the `kept` calls that precede a saga, and that one of its compensations may have undone.
+def _find_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequence[Call]) -> dict[Call, str]:
+    """Return the `kept` calls that a compensation of a later saga may have undone, with that compensation's name.
 
     With `charge(order)`, followed by a saga with `undo(refund, order); ship(order)`, a retry would ship a refunded
     order. The code does not say which call a compensation undoes, so the evidence is an argument of the compensation
-    that an earlier call has received or returned, and that no successful call in the saga explains.
+    that an earlier call has received or returned, and that the saga's own calls do not explain.
     """
-    saga_starts: dict[str, int] = {}  # For each such argument, the start of the last saga that has it.
+    # For each such argument, the start of the last saga that has it, and the name of its compensation.
+    evidence: dict[str, tuple[int, str]] = {}
     for block in sorted(sagas, key=lambda block: block.entered_at):
-        saga_starts |= dict.fromkeys(block.list_unexplained_arguments(run.may_have_effect), block.entered_at)
-    if not saga_starts:
-        return []
-    maybe_undone = []
+        for digest, compensation in block.find_unexplained_arguments(run.may_have_effect).items():
+            evidence[digest] = (block.entered_at, compensation)
+    if not evidence:
+        return {}
+    maybe_undone = {}
     for call in kept:
         digests = list_argument_digests(call.record.fingerprint)
         if call.outcome is not None and call.outcome.result:
             digests |= list_result_digests(call.outcome.result)
-        if any(call.number <= saga_starts.get(digest, 0) for digest in digests):
-            maybe_undone.append(call)
+        for digest in sorted(digests & evidence.keys()):
+            saga_start, compensation = evidence[digest]
+            if call.number <= saga_start:
+                maybe_undone[call] = compensation
     return maybe_undone

@@ -353,13 +353,29 @@ def test_compensation_with_a_value_of_a_call_before_its_saga_needs_a_choice(
 
     handle = services.fail(order)
     point = "reserve" if shape == "reserve and ship" else "ship"
-    effect = f"continue at `{point}` without repeating `pay`, which a compensation may have undone"
+    effect = f"continue at `{point}` without repeating `pay`, which `set_status` may have undone"
     check_needs_choice(cluster, handle, effect)
 
     handle.retry(from_="start")
     handle.result()
     assert services.ledger.count("pay key-1") == 2
     assert services.ledger[-1].startswith("ship")
+
+
+def test_surplus_compensation_needs_a_choice_although_the_saga_uses_its_argument_too(
+    cluster: Cluster, services: Services
+) -> None:
+    def order() -> None:
+        services.sync["charge"](7)
+        with quorate.saga() as undo:
+            undo(services.sync["set_status"], 7)
+            undo(services.sync["release"], 7)
+            services.sync["reserve"](7)
+            undo(services.sync["release"], 8)
+            services.sync["ship"](7)
+
+    effect = "continue at `reserve` without repeating `charge`, which `set_status` may have undone"
+    check_needs_choice(cluster, services.fail(order), effect)
 
 
 def test_compensation_in_a_child_with_a_value_of_an_earlier_call_needs_a_choice(
@@ -373,7 +389,7 @@ def test_compensation_in_a_child_with_a_value_of_an_earlier_call_needs_a_choice(
             services.sync["ship"](number)
 
     cluster.register(delivery)
-    effect = "continue at `delivery` without repeating `charge`, which a compensation may have undone"
+    effect = "continue at `delivery` without repeating `charge`, which `set_status` may have undone"
     check_needs_choice(cluster, services.fail(lambda: delivery(7)), effect)
 
 
