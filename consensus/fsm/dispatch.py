@@ -120,7 +120,7 @@ def _apply(store: Store, command: Command) -> Done:
     """Apply a command with its function from `APPLY`, or raise `Rejection`."""
     kind = type(command)
     if kind not in ROUTINE:
-        store.is_routine = False  # The followers must apply this entry at once.
+        store.is_routine = False  # The leader then announces the commit of this entry at once.
     if store.shard.records:
         check_owned(store, _namespaces_created_in(command))
     result = APPLY[kind](store, command)

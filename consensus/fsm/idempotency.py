@@ -89,7 +89,10 @@ def hash_request(command: Command) -> bytes:
 
 
 def _find_namespace(store: Store, command: Command) -> str:
-    """Return the namespace whose share of the history holds the key of an applied command. A session has none."""
+    """Return the namespace whose share of the history holds the key of an applied command.
+
+    The result is "" for a command that belongs to no namespace, such as `OpenClientSession`, or whose task is unknown.
+    """
     if isinstance(command, ChangeValue):
         return command.change.namespace
     if isinstance(command, TriggerSchedule):

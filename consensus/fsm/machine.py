@@ -283,7 +283,7 @@ class StateMachine:
         store = self._store
         unfinished = len(self.tasks) + len(store.staging.tasks.records)
         records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.workflows.updates.records))
-        payload = max(store.live_bytes, store.history.recent_bytes)  # Both count the tombstones.
+        payload = max(store.live_bytes, store.history.recent_bytes)  # A sum would count the tombstones twice.
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 
     @property

@@ -55,7 +55,8 @@ class IncrementalSnapshot:
         counts = {name: len(table.records) for name, table in store.tables.items() if table.records}
         self.index = store.now.index
         self._header: StateHeader | None = StateHeader(VERSION, self.index, store.state_hash, counts)
-        # Copy only the keys, which costs 8 bytes per record.
+        # For each table, this has the table, the dict in which it saves the original of each record that changes, and
+        # the keys that are still to be written. Only the keys are copied now, which costs 8 bytes per record.
         self._unwritten = [
             (table, table.begin_snapshot(), iter(list(table.records))) for table in store.tables.values()
         ]

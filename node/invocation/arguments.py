@@ -57,16 +57,20 @@ def prepare_arguments(
 ) -> TaskError | Suspend | None:
     """Set the context's handler, and the arguments with which to call it.
 
+    `read` replaces the default conversion of each argument, and `values` the store from which large values are loaded.
+
     Returns:
-        None if the handler can be called, an error if the attempt fails, or a `Suspend` that holds the task. Arguments
-        that belong to a workflow hold the task, because a deploy or a restored value may make them usable again.
+        None if the handler can be called, an error if the attempt fails, or a `Suspend` that holds the task. A workflow
+        or its child is held instead of failed if its arguments no longer match the code or a large one is unavailable,
+        because another deploy or the return of that value can make them usable again.
 
     Raises:
         ValueLostError: A large value is unavailable, and the task is not held for that.
     """
     context.definition = handler
-    # A plain handler would repeat what the task has done as a workflow. The check leaves out an inline step, which has
-    # an `origin`, and an `on_failure` handler, because neither is meant to be a workflow.
+    # `needs_replay` means that the task has made progress as a workflow. If a deploy has since made it a plain task,
+    # the handler would repeat that work. A step (which has an `origin`) and an `on_failure` handler (whose `phase` is
+    # not "main") are exempt, because neither is meant to be a workflow.
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
         return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
@@ -75,10 +79,11 @@ def prepare_arguments(
     try:
         context.args = _decode_arguments(attempt, handler, values, context.find_handler, read)
     except ValueLostError as error:
-        context.give_up_if_lost()
-        # Only a workflow, or a task that a workflow has called, is held until the value is available again.
-        is_durable = handler.is_workflow or attempt.has_recorded_arguments or attempt.types_digest
-        if not is_durable or isinstance(error, NoRoomError) or context.find_stop_reason():
+        context.give_up_if_lost()  # If an expired lease may be the cause, this gives the attempt a stop reason.
+        # Only a workflow, or a task that a workflow has called, is held until the value is available again. No other
+        # task has recorded arguments or a `types_digest`.
+        belongs_to_workflow = handler.is_workflow or attempt.has_recorded_arguments or attempt.types_digest
+        if not belongs_to_workflow or isinstance(error, NoRoomError) or context.find_stop_reason():
             raise  # The caller fails a plain task, and returns a stopped attempt or one without disk space.
         return stall("value_lost", f"the arguments are unavailable: {error}")
     except DivergenceError as error:
@@ -88,6 +93,7 @@ def prepare_arguments(
         return _make_error("MissingResult" if isinstance(error, MissingResult) else "BadArguments", str(error))
     except ConversionError as error:
         problem = str(error) if isinstance(error, BadArguments) else f"{handler.name}: argument {error}"
+        # The digest describes the handler's types at the submission. If they differ here, a deploy may be at fault.
         if attempt.types_digest and attempt.types_digest != digest_types(handler):
             return stall("diverged", f"the types have changed since the workflow was submitted: {problem}")
         return _make_error("BadArguments", problem)
@@ -105,12 +111,18 @@ def stall(hold: Hold, reason: str) -> Suspend:
 def restore_value(
     codec: Codec, data: Any, subject: str, *, is_exact: bool = True, validated: set[bytes] | None = None
 ) -> tuple[Any, bool]:
-    """Convert data that has been accepted before. Return the value, and whether it has new fields.
+    """Convert JSON data that validators have accepted before, so that they cannot reject it now.
+
+    With `is_exact`, the changes that validators make are undone too. The digests of the values that pass through
+    validators are added to `validated`. `subject` names the data in an error message.
+
+    Returns:
+        The value, and whether a field that the data lacks has received its default.
 
     Raises:
         DivergenceError: The current type cannot hold the same value.
     """
-    if type(data) in codec.unchanged:
+    if type(data) in codec.unchanged:  # Such data is its own value, and needs no check.
         return data, False
     try:
         with restoring(is_exact=is_exact, validated=validated) as restoration:
@@ -143,7 +155,8 @@ def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read:
     if read is None and not is_recorded:
         converter.decode_arguments(arguments)
         return
-    # An argument that refers to another task's result was recorded without that value, so it is validated as new.
+    # An argument that refers to another task's result was recorded without that value, so it is validated as new. The
+    # references in `arguments` have already been replaced, so only the stored JSON shows which arguments had one.
     stored = msgspec.json.decode(attempt.args) if is_recorded and RESULT_MARKER in attempt.args else []
     unchecked = {each.name for each in converter.locate_arguments(stored) if may_have_references(each.value)}
     for argument in converter.locate_arguments(arguments):
@@ -184,6 +197,7 @@ def _decode_arguments(
     _convert_arguments(attempt, handler, arguments, read)
     # A result whose type no tag describes is still in its JSON form. Built-in handlers are meant to work with that.
     if references and references.needs_annotations and not handler.name.startswith("builtin."):
+        # The conversion has changed `arguments` in place, so the arguments and results are decoded again.
         references = _References(attempt, references.typed, values.load)
         kept = references.fill(encode_or_keep)
         if type(kept) is type(arguments):  # `restore_results` walks both by the same keys or positions.
@@ -222,12 +236,19 @@ class _References:
         form, and `needs_annotations` is set. If many references repeat the same results, and the copies exceed
         `REPEATED_MAX_BYTES`, this method raises `BadArguments`.
         """
-        # JSON enlarges bytes, so a blob counts twice.
+        # The budget is one copy of each result plus `REPEATED_MAX_BYTES` for further copies. An inline result adds its
+        # size once. A blob adds it twice, because its bytes may grow when they are encoded as JSON.
         results = self._attempt.results.values()
         left_bytes = REPEATED_MAX_BYTES + sum([2 * value_size(each) - len(each) for each in results])
 
         def convert(reference: ResultReference, data: Any) -> Any:
+            """Return what replaces one reference, and subtract the size of its stored form, `data`, from the budget.
+
+            If this worker knows the typed value behind the reference, return that value as `encode` represents it.
+            Otherwise, or if `encode` cannot represent it, return `data`.
+            """
             nonlocal left_bytes
+            # Large `bytes` are kept raw in `data["value"]`, so they can be measured without encoding them.
             left_bytes -= len(data["value"] if holds_bytes(data) else encode_json(data))
             if left_bytes < 0:
                 raise BadArguments(
@@ -241,6 +262,7 @@ class _References:
 
         value = self._decode(self._attempt.args)
         filled = fill_results(value, self._results, convert)
+        # If one reference stands for all arguments, its tagged tuple or dictionary must become a plain list or object.
         return untag_container(filled) if is_reference(value) else filled
 
     def _look_up(self, reference: ResultReference) -> Any:
@@ -290,18 +312,23 @@ def _convert_result(value: object, handler: Handler, context: Context) -> Any:
     encoded nevertheless. Any other rejected value raises `ConversionError`.
     """
     converter = handler.converter
-    is_durable = handler.is_workflow or context.assignment.has_recorded_arguments
+    in_workflow = handler.is_workflow or context.assignment.has_recorded_arguments
     try:
-        return converter.encode_result(value, trusts_records=is_durable)
+        # A *record* is an object such as a model, whose validators have already run when it was created.
+        return converter.encode_result(value, trusts_records=in_workflow)
     except ConversionError:
-        if not is_durable or not was_validated(converter.codecs.result, value, _list_validated(handler, context)):
+        if not in_workflow or not was_validated(converter.codecs.result, value, _list_validated(handler, context)):
             raise
     with restoring():  # The value was accepted before, so it is encoded in the mode for stored values.
         return converter.encode_result(value)
 
 
 def _list_validated(handler: Handler, context: Context) -> set[bytes]:
-    """Return the values that validators have accepted: those that a workflow has restored, or a task's arguments."""
+    """Return the digests of the values that validators have accepted.
+
+    For a workflow, these are the values that it has restored. For a task, they are its arguments, which are encoded
+    again only because that adds their digests to `restoration.validated`.
+    """
     if handler.is_workflow and context.workflow is not None:
         return context.workflow.validated
     with restoring() as restoration:

@@ -249,7 +249,11 @@ def _is_foreign_cancellation(exception: BaseException, context: Context) -> bool
 
 
 def _exit_forked_child(exception: BaseException) -> NoReturn:
-    """End a child of `os.fork()` whose exception has left the handler, as the interpreter would end a script."""
+    """End a child of `os.fork()` whose exception has left the handler, as the interpreter would end a script.
+
+    `sys.exit()` and `sys.exit(3)` exit silently with 0 and 3. `sys.exit("text")` prints the text, any other exception
+    prints its traceback, and both exit with 1.
+    """
     code = exception.code if isinstance(exception, SystemExit) else 1
     try:
         if not isinstance(exception, SystemExit):

@@ -99,7 +99,8 @@ def _describe(exception: BaseException, message_chars: int, attributes_bytes: in
 
     The classes let another process raise a matching exception. `classes` names the whole hierarchy, and `importable`
     the classes in it that another process may import for that purpose. `omitted` names the attributes that could not be
-    stored.
+    stored. `namesakes` and `unset` are for a later release of the application: the first lists unrelated classes with
+    the same names, so that it does not take one for a moved class, and the second shows which attributes are new.
     """
     # Of a very deep hierarchy, the most general classes are kept, so that `except` with a base class still matches.
     classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
@@ -155,7 +156,11 @@ def _summarize(exception: BaseException, message_chars: int) -> tuple[str, str, 
 
 
 def _code(exception: BaseException) -> str:
-    """Return the error code that `to_task_error` describes, or "" if the exception has none."""
+    """Return an exception's error code, such as "404" or "ECONNREFUSED", or "" if it has none.
+
+    The error of another task keeps its recorded code. Otherwise, the code is the first string or integer among the
+    `CODE_ATTRIBUTES` of the exception, or else of its `response`.
+    """
     origin = find_origin(exception)
     if origin is not None:
         return sanitize(origin.error.get("code", ""), CODE_MAX)
@@ -203,6 +208,7 @@ def _traceback(exception: BaseException) -> str:
     if len(text) > TRACEBACK_MAX:
         # Keep the root cause at the start and the final exception at the end.
         text = f"{text[: TRACEBACK_MAX // 2]}\n...\n{text[-TRACEBACK_MAX // 2 :]}"
+    # The margin leaves room for the ellipsis, so that the end of the text is not cut off.
     return sanitize(text, TRACEBACK_MAX + 10)
 
 

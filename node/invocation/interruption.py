@@ -73,7 +73,10 @@ def call_interruptibly(
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
 ) -> T:
-    """Call the application's code. This frame marks where the code of `context` begins in a thread's stack."""
+    """Call the application's code. This frame marks where the code of `context` begins in a thread's stack.
+
+    If another thread sends `Interrupted` just as that code ends, it is raised here and not later in the worker's code.
+    """
     try:
         return function(*args, **kwargs)
     finally:
@@ -81,7 +84,10 @@ def call_interruptibly(
 
 
 async def await_interruptibly(context: Context, awaitable: Awaitable[T]) -> T:  # noqa: ARG001 - as above
-    """Like `call_interruptibly`, for a coroutine."""
+    """Await the application's code. This frame marks where the code of `context` begins in a thread's stack.
+
+    As in `call_interruptibly`, `_find_stack` reads `context` from the frame, and a late `Interrupted` is raised here.
+    """
     try:
         return await awaitable
     finally:

@@ -87,6 +87,11 @@ def capture_log_records() -> None:
             handle(logger, record)
 
     def call_handlers_and_copy(logger: logging.Logger, record: logging.LogRecord) -> None:
+        """Pass a record to the logger's handlers, and then copy it to the log of the current attempt, if any.
+
+        While the handlers run, `_IN_LOG_HANDLER` keeps what they print or log out of the attempt's log. A handler that
+        writes to standard error would otherwise add the same record a second time.
+        """
         context = current_or_none()
         if context is None or _IN_LOG_HANDLER.get():
             call_handlers(logger, record)
@@ -153,6 +158,7 @@ class LineBuffer:
         """Pass on an attempt's unfinished lines. One that may belong to another namespace stays out of its log."""
         if not self.unfinished:
             return
+        # The flag in the key says whether the text may appear in the attempt's log.
         if rest := self.unfinished.pop((context, True), ""):
             self._emit(context, rest)
         if rest := self.unfinished.pop((context, False), ""):
@@ -197,8 +203,12 @@ class TaskStream(io.TextIOWrapper):
         self._pid = os.getpid()
 
     def write(self, text: str, /) -> int:
+        """Write text unchanged outside an attempt. Inside one, pass it to `lines`, which writes each line as a record.
+
+        During a replay, the text is dropped, because an earlier attempt of the workflow has written it.
+        """
         context = current_or_none()
-        if context is None or not isinstance(text, str):
+        if context is None or not isinstance(text, str):  # The base class raises the usual `TypeError` for bytes.
             return super().write(text)
         if not context.is_replaying:
             self.lines.write(context, text)

@@ -382,7 +382,10 @@ class Body:
         return None
 
     def count_poll(self, subject: str) -> None:
-        """Raise an error in a busy wait, which would never end."""
+        """Count a check that has not blocked, and raise an error if the function repeats it without ever waiting.
+
+        A loop such as `while not handle.done(): pass` would never end. `subject` identifies what was checked.
+        """
         self._polls[subject] += 1
         if self._polls[subject] > POLLS_MAX:
             raise RuntimeError(
@@ -422,7 +425,8 @@ class Body:
     def diverge(self, error: DivergenceError) -> NoReturn:
         """Unwind the function, and hold the workflow because its code does not match its journal."""
         if self.loop is not None and (deadlock := self.loop.describe_deadlock(is_idle=False)):
-            # The real cause is a wait for a shared object, which an earlier attempt has passed and this one has not.
+            # A branch waits for an object of the process, such as a global `asyncio.Lock`,
+            # which an earlier attempt got and this one has not, so that wait is reported as the cause.
             self._hold_deadlocked(deadlock)
         self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
 
@@ -438,8 +442,11 @@ class Body:
         self.execution.unwind(stall("deadlocked", reason))
 
     def restore_error(self, call: Call, error: TaskError) -> QuorateError:
-        """Return the exception of a failed call. Hold the workflow if an `except` clause could now miss it."""
-        # The cluster has rejected such a call, so its error is that of a client, and not one of the application.
+        """Return the exception of a failed call.
+
+        Hold the workflow if a deploy has changed the error's class, so that an `except` clause could now miss it.
+        """
+        # A lookup or signal fails only by a rejection, so the body gets the error that a client would get.
         if call.record.kind in ("find", "send"):
             return restore_rejection(call, error)
         fields = self._keep_first_wording(call, error).to_fields()
@@ -541,11 +548,12 @@ class Body:
 
         def wait(trigger: Trigger) -> None:
             nonlocal timer
+            # The first call that really has to block starts the timer, unless there is no time limit or none is left.
             if timer is None and not trigger.has_fired and due_ms is not None and due_ms > self.replay.timers.now_ms:
                 timer = self._start_timer(due_ms)
             if timer is not None:
                 self.block(trigger, timer)
-            elif due_ms is None:  # Otherwise, the trigger has fired or the time is already over.
+            elif due_ms is None:  # With a limit but no timer, the trigger has fired or the time is already over.
                 self.block(trigger)
             if not trigger.has_fired:
                 self.count_poll(problem)  # A loop with a timeout of 0 never blocks.
@@ -715,6 +723,7 @@ class Body:
     def _create_coroutine(self, name: str, start: Callable[[], ChildHandle]) -> Any:
         """Return a coroutine that requests a call and awaits it. Track it, to detect a missing `await`."""
         coroutine: Any = self._start_and_await(start)
+        # Only the `id` is kept, because a reference would keep Python from freeing a discarded coroutine.
         self._last_coroutine = id(coroutine), f"{name} at {find_source_line()}"
         coroutine.__qualname__ = name  # Python names it if it is never awaited.
         self.coroutines.add(coroutine)
@@ -905,7 +914,11 @@ class Body:
             self.diverge(error)
 
     def publish(self, name: str, value: bytes) -> None:
-        """Publish a JSON value. If only the names of earlier code make it exceed the limit, hold the workflow."""
+        """Publish a JSON value.
+
+        A workflow may publish only a limited number of names. If it exceeds the limit only because of the names that it
+        published before a deploy, the code is not at fault, so the workflow is held instead of getting an error.
+        """
         try:
             self.replay.publications.set(name, value, self.replay.moment)
         except ObsoleteNamesError as error:

@@ -133,7 +133,7 @@ class Branch(asyncio.Task[Any]):
             started.is_stop_due = self.is_stop_due and not self.is_cleaning_up
 
     def stop(self, *, spares_children: bool = False) -> None:
-        """Cancel the branch for an ending."""
+        """Cancel the branch for an ending. With `spares_children`, the child tasks that it awaits keep running."""
         self.is_stopped = True
         self._is_just_stopped = True
         self._spares_children = spares_children
@@ -218,6 +218,7 @@ class Branch(asyncio.Task[Any]):
         """Withdraw a cancellation request, unless it is the last one and a stop is due."""
         # `asyncio.timeout` calls this when its cancellation has been handled. Keeping the request makes it raise
         # `CancelledError` instead of `TimeoutError`, which delivers the stop that has waited for that cleanup.
+        # `cancelling()` also counts the cancellations of earlier cleanups, so one more than those is the last request.
         if self.is_stop_due and self.cancelling() == self._handled_cancellations + 1:
             return self.cancelling()
         return super().uncancel()
@@ -263,7 +264,7 @@ class Branches:
         return task if isinstance(task, Branch) else None
 
     def observe(self) -> Branch | None:
-        """Return the running branch, which is about to wait or to start something."""
+        """Update and return the running branch, which is about to wait or to start something. See `Branch.observe`."""
         branch = self.current
         if branch is not None:
             branch.observe()
@@ -336,7 +337,7 @@ class Branches:
         # Branches that have survived this many cancellations of their cleanup are abandoned.
         if not branches or ending.deadlocks >= DEADLOCKS_MAX:
             self._endings.remove(ending)
-            ending.ended.fire(1)
+            ending.ended.fire(1)  # Any positive position marks a trigger as fired, and nothing reads this one.
             return True
         protected = _find_cleanup_work(branches)
         for call in ending.calls:

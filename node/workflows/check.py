@@ -155,7 +155,8 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     execution = Execution(context, host, copy_variables(), run_function)
     replay = execution.replay
     replay.load(entries)
-    execution.replayed = len(entries) + 1  # All code counts as replayed, even that after the last entry.
+    # All code counts as replayed, even that after the last entry, so `Body.is_replaying` suppresses all of its output.
+    execution.replayed = len(entries) + 1
     execution.driver = driver = _DryDriver(replay, context, execution.report)
     context.workflow = body = _DryBody(handler, execution, run)
     if reads_ahead:

@@ -56,8 +56,8 @@ class ChildSubmitter:
     def submit(self, room: int) -> Action | None:
         """Stage as many of the queued children as the limits allow, or return None if none may be submitted now.
 
-        The journal has `room` for that many more calls. If the write buffer needs several writes, one of them is
-        returned.
+        `room` is the number of further calls that the journal accepts. If the write buffer is too large to go into the
+        same write as the children, return a write of its oldest records instead.
         """
         if not self._replay.calls.queued_children or (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None

@@ -113,7 +113,10 @@ class VariableWatch:
             self.add(call, [variable for variable, _ in values])
 
     def take_change(self) -> tuple[Call, str] | None:
-        """Return a step and the name of the variable that it has changed. Afterwards, no step is watched."""
+        """Return a step and the name of the variable that it has changed, or None if no variable has changed.
+
+        A change ends the watch of all steps, so it is reported only once. The driver then replays the function.
+        """
         for call, values in self._values.items():
             for variable, value in values:
                 if variable.read() is not value:

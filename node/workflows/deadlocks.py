@@ -36,6 +36,7 @@ def track_primitives() -> None:
 
 
 def _track_instances(cls: Any) -> None:
+    """Patch `__init__`, so that an instance that a body creates has a weak reference to that body in `_CREATOR`."""
     initialize = cls.__init__
 
     @functools.wraps(initialize)
@@ -70,8 +71,8 @@ class WaitWatch:
         # asyncio has just bound the primitive to this loop, which would fail its other users. This undoes that.
         vars(primitive).pop("_loop", None)
         self._subjects[future] = _locate(f"an asyncio {type(primitive).__name__}", find_source_line())
-        find_creator = vars(primitive).get(_CREATOR)
-        if find_creator is None or find_creator() is not self._body:
+        body_reference = vars(primitive).get(_CREATOR)  # It is missing if no body has created the primitive.
+        if body_reference is None or body_reference() is not self._body:
             self._shared[future] = None
 
     def on_interference(self, future: asyncio.Future[Any]) -> None:

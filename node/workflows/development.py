@@ -41,7 +41,7 @@ def _list_arguments(step: Handler, context: Context) -> Iterator[Argument]:
 
 
 def _has_changed(argument: Argument, before: bytes | None) -> bool:
-    """Compare an argument with its encoding from before the step. Without that, it counts as unchanged."""
+    """Compare an argument with `before`, its encoding from before the step. If that is None, return False."""
     if before in (None, _encode(argument)):
         return False
     try:  # An encoder that encrypts gives another text for the same value.

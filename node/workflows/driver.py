@@ -124,6 +124,7 @@ class Driver:
 
     @property
     def status(self) -> WorkflowStatus:
+        """The function's state as the cluster stores it. `JournalClient.report` adds the published values."""
         replay = self._replay
         return WorkflowStatus(
             replay.cursor,
@@ -277,15 +278,16 @@ class Driver:
         if has_steps and not is_full and self._list_awaited() != self.journal.page.awaited:
             return True  # The cluster would list the wrong awaited signals for as long as a step runs.
         if (has_steps or is_full) and self._write_buffer.has_replies:
-            return True  # Only an idle workflow can write its replies together with its next wait.
+            return True  # The sender of an update would otherwise wait for the step, or for room in the journal.
         return any(map(self._is_urgent, self._write_buffer.records))
 
     def _is_urgent(self, record: Record) -> bool:
-        """Return whether a buffered record needs a write now. Others, such as a stopped timer, wait for the next."""
+        """Return whether a buffered record needs a write now. Otherwise, it travels with a later write."""
         if isinstance(record, SignalSkipped) or (isinstance(record, Observed) and record.kind in DECIDED_KINDS):
             return bool(self._calls.queued_steps)  # A step must not act on a value that a crash could still change.
         if isinstance(record, CallCancelled):
-            return self._calls.by_id[record.call].record.kind != "timer"  # The record cancels a running child.
+            # A running child stops only when this record is committed. A cancelled timer has nothing to stop.
+            return self._calls.by_id[record.call].record.kind != "timer"
         return isinstance(record, Ended | Patched)
 
     # --- After the function has ended ---
@@ -320,10 +322,11 @@ class Driver:
         """Return the next write for a function that has ended, or `Proceed` if no separate write is needed.
 
         The buffer is written first, which may take several calls of this method, and `final_records` go with the last
-        write. If the function has returned and only a few kinds of records remain, they are put into `final_write`
-        instead, which the cluster commits together with the result.
+        write. If the function has returned, the cluster can instead commit the remaining records together with the
+        result, which saves a commit. They are then put into `final_write`. That is possible only for observations,
+        skipped signals, replies and the cancellations of timers.
         """
-        buffered = self._write_buffer.records
+        buffered = self._write_buffer.records  # This is the buffer itself, so it reflects `drop_call_records` below.
         needed_room = sum([not isinstance(record, Observed) for record in buffered])  # `Observed` needs no room.
         if self.journal.page.room < needed_room:
             self._write_buffer.drop_call_records()  # Only steps and timers that were never waited for are lost.
@@ -332,9 +335,10 @@ class Driver:
                 return action
             if not self._has_unreported_changes():
                 return Proceed()
-        # `write` includes `final_records` only if the rest of the buffer fits into the same write.
+        # If the whole buffer fits into one write, that write is the last and includes `final_records`. Otherwise,
+        # `write` leaves them out, and `_finish` calls this method again.
         self._has_sent_final_records = self.journal.can_write_all
-        # If the result can carry all remaining records, the workflow ends with one commit less.
+        # `FinalWrite` accepts only these types. The cancellation of a running child is urgent, and gets its own write.
         carried = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
         can_carry_all = len(carried) == len(buffered) and not any(map(self._is_urgent, carried))
         if self._has_result and self._has_sent_final_records and can_carry_all:

@@ -160,7 +160,8 @@ class Execution:
         Returns:
             False if nothing was sent, so that the function must be woken after all.
         """
-        # The function's thread must check the variables that a step can assign, and must finish an unwinding.
+        # Two jobs are left to the function's thread: checking the variables that a running step can assign, and
+        # finishing an unwinding, which has begun if `outcome` is set.
         if self._watch.is_active or self.outcome is not None:
             return False
         self._handle_events()
@@ -234,8 +235,8 @@ class Execution:
     def load_backlog(self, name: str) -> None:
         """Block until the next signal of a name is in the journal, if the workflow's backlog has one.
 
-        Nothing is delivered meanwhile, and an async function blocks too. A replay whose journal already has the signal
-        therefore takes the same path.
+        A replay finds the signal in its journal and does not wait here, so the wait must be invisible to the function.
+        No entry is therefore delivered meanwhile, and an async function blocks instead of running its other branches.
         """
         if not self.driver.journal.needs_backlog(name):
             return

@@ -168,7 +168,8 @@ def _stage_with_start(call: Call, context: Context) -> ExternalStaged:
         return _fail(call, invalid_field(field, str(error).removeprefix(f"{field}: ")))
     tasks = buffer.take_tasks()
     namespace = "" if tasks[0].namespace == context.namespace else tasks[0].namespace  # Middleware may have chosen it.
-    # If an existing run receives the signal, the cluster replaces the result with its ID.
+    # The result is the ID of the workflow that receives the signal. A new task gets the ID of the call. If an existing
+    # run receives the signal instead, the cluster replaces the result with the ID of that run.
     return ExternalStaged(Ended(call.id, encode_json(call.id), namespace=namespace), tasks=tasks)
 
 

@@ -158,7 +158,7 @@ class JournalClient:
         attempt = self._context.assignment
         status = WorkflowStatus(len(self._replay.entries))
         message = AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name)
-        # Every write restarts the attempt's timeout, so this one passes the current length on.
+        # Every write restarts the attempt's timeout and sets its length, so this one repeats the current length.
         self.request = Request(replace(message, step_timeout_ms=self.timeout_ms))
         return self._follow(self.request)
 

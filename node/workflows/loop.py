@@ -175,7 +175,11 @@ class _Loop:
             self._hold(deadlock)
 
     def describe_deadlock(self, *, is_idle: bool) -> str:
-        """Describe a wait that no entry can end, or return "". An idle workflow has no call, timer or signal left."""
+        """Describe a wait that no journal entry can end, or return "" if there is none.
+
+        A wait for a lock, event or queue that the body has not created always counts. Any other wait counts only with
+        `is_idle`, which says that the workflow has no call, timer or signal left to wait for.
+        """
         if shared := self.waits.describe_shared():
             return shared
         if not is_idle or self._endless_timers:  # `sleep(math.inf)` deliberately waits for a cancellation.
@@ -293,7 +297,7 @@ def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
 
 def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_EVENTS) -> None:
     """Raise an error if a body causes an audit event for I/O. Log handlers and imports may still perform I/O."""
-    # The default outlives this module's globals, which Python clears at exit while the hook is still installed.
+    # `io_events` is a parameter because Python clears this module's globals at exit, while the hook is still installed.
     if event not in io_events or (context := current_or_none()) is None or context.workflow is None:
         return
     modules = {find_package(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
@@ -317,7 +321,9 @@ def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
     """Replace Python's `warn` about a coroutine that was never awaited, so that the running body learns of it too."""
     if (context := current_or_none()) is not None and (body := context.workflow) is not None and body.is_in_body:
         body.on_unawaited(coroutine, is_statement=_is_discarding_call(sys._getframe(1)))
-    if coroutine.cr_origin is None:  # The original would attribute the warning to this function.
+    # `warn` would name this function as the place of the mistake. It is used only if Python has tracked where the
+    # coroutine was created, because its message then includes that traceback.
+    if coroutine.cr_origin is None:
         message = f"coroutine '{coroutine.__qualname__}' was never awaited"
         warnings.warn(message, RuntimeWarning, stacklevel=2, source=coroutine)
     else:

@@ -46,6 +46,7 @@ def _list_used_names(code: CodeType, scope: dict[str, Any]) -> Iterator[str]:
             value = None
         if type(value) in _FUNCTION_TYPES:
             name = getattr(value, "__qualname__", "")
+            # A method such as `datetime.now` is named by its class, and a function such as `time.time` by its module.
             yield name if "." in name else f"{value.__module__}.{name}"
     for constant in code.co_consts:
         if isinstance(constant, CodeType):

@@ -100,7 +100,10 @@ class Race:
 
     @contextlib.contextmanager
     def watch(self) -> Iterator[Trigger]:
-        """Yield a trigger that fires when an item may have completed. In the block, all items count as awaited."""
+        """Yield a trigger that fires when an item may have completed.
+
+        During the block, the remaining calls and signals count as awaited, which the driver reports to the cluster.
+        """
         self._change = Trigger()
         with contextlib.ExitStack() as stack:
             calls = self._calls.values()

@@ -90,27 +90,33 @@ def _run(body: Body, context: Context) -> Main:
         return stall("diverged", f"the journal has the runtime {versions}; use the release that wrote it")
     body.replay.start()
     problem = _read_arguments(body, context)
-    if isinstance(problem, TaskError):  # The arguments are invalid. Any other problem holds the workflow.
+    if isinstance(problem, TaskError):  # The arguments are invalid.
         _skip_rest(body, f"rejected its arguments: {problem.message}")
         return (yield from _fail(body, context, problem))
-    if problem is not None:
+    if problem is not None:  # This is a `Suspend`, which holds the workflow.
         return problem
     value, exception = yield from _call(body, context)
     return (yield from _conclude(body, context, value, exception))
 
 
 def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
-    """Set the context's arguments, or return why the workflow is held or fails."""
+    """Convert the workflow's arguments, store them in `context.args`, and return None.
+
+    If that is impossible, return a `Suspend` that holds the workflow, or a `TaskError` that fails it. Invalid arguments
+    fail only a workflow whose code has never run.
+    """
     handler = body.handler
     read = functools.partial(body.values.read_argument, handler.converter)
     problem = prepare_arguments(handler, context, read, body.execution.values)
     if problem is None:
-        with body.outside_body():
+        with body.outside_body():  # If a recorded default no longer converts, this holds the workflow.
             context.args = body.values.add_defaults(handler.converter, context.args)
         return None
-    if isinstance(problem, Suspend):
+    if isinstance(problem, Suspend):  # For example, a large argument is unavailable.
         return problem
-    if body.replay.observations.has_progress:  # Earlier code has accepted them, so a rollback would help.
+    # The function has already run with these arguments, so a deploy has made them invalid. The workflow is held instead
+    # of failing, because it can continue once the deploy is rolled back.
+    if body.replay.observations.has_progress:
         return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
     return problem
 
@@ -207,7 +213,10 @@ def _has_returned(main: asyncio.Task[Any]) -> bool:
 
 
 def _skip_rest(body: Body, how: str) -> None:
-    """Hold the workflow if the function has ended, as `how` describes, before it has repeated all of its journal."""
+    """Skip the entries that an ended function has not seen. If one is a call that it has not made, hold the workflow.
+
+    `how` says how the function has ended. It completes the sentence "but the code ...", as in "returned".
+    """
     body.execution.check_active()
     with body.outside_body():
         body.check_reads()
@@ -219,7 +228,8 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     body.execution.check_active()
     if exception is not None:
         body.check_error(exception)
-        # The reported traceback begins in the application's code. The exception's class may override the method.
+        # The reported traceback begins in the application's code. `with_traceback` is taken from `BaseException`,
+        # because the exception's class may override it.
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
     error = None if exception is None else pass_on_error(exception)

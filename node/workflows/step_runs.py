@@ -62,7 +62,7 @@ class StepRun:
         self.context.cancelled.set("timeout")
 
     def follow(self, workflow: Context) -> None:
-        """Tell the step if the attempt has been cancelled or has lost its lease."""
+        """Pass a cancellation or a lost lease on from the context of the workflow's attempt to that of the step."""
         if reason := workflow.lost.reason:
             self.context.lost.set(reason)
         if reason := workflow.cancelled.reason:

@@ -93,7 +93,7 @@ class StepScheduler:
         """The running steps that the host has been asked to cancel or withdraw."""
         self._timed_out: set[Call] = set()
         self._first_async_steps: Sequence[Call] = ()
-        """The first async steps that this attempt has started."""
+        """The first async steps that this attempt has started. See `is_suspect`."""
         self._synchronous: Call | None = None
         self._synchronous_started_ms = 0
         """The time in the attempt at which the running synchronous step was started."""
@@ -102,7 +102,7 @@ class StepScheduler:
 
     @property
     def is_suspect(self) -> bool:
-        """See `WorkflowStatus.is_suspect`."""
+        """Whether one of the attempt's first async steps is still running. It may have crashed earlier attempts."""
         return not self.running.isdisjoint(self._first_async_steps)
 
     @property
@@ -141,9 +141,9 @@ class StepScheduler:
     def _needs_more_time(self, calls: Sequence[Call]) -> bool:
         """Return whether the attempt could time out before one of these steps has had its own timeout.
 
-        The attempt's timeout counts from its latest write, so another write provides the time. Without the slack, a
-        step that has the same timeout as the attempt would need a write before every start. A timeout of 0 means no
-        limit.
+        The attempt's timeout counts from its latest write, so another write provides the time. Without
+        `STEP_START_SLACK_MS`, a step that has the same timeout as the attempt would need a write before every start. A
+        timeout of 0 means no limit.
         """
         journal = self._journal
         left_ms = journal.written_at_ms + journal.timeout_ms + STEP_START_SLACK_MS - self._context.elapsed_ms
@@ -186,7 +186,7 @@ class StepScheduler:
             return self._journal.write()  # This restarts the attempt's timeout.
         self._synchronous = next((call for call in calls if not call.payload.handler.is_async), None)
         calls = [call for call in calls if call.payload.handler.is_async]
-        self._first_async_steps = self._first_async_steps or tuple(calls)
+        self._first_async_steps = self._first_async_steps or tuple(calls)  # Only the first batch is kept.
         self.has_withdrawn_step = False
         if self._synchronous is not None:
             calls.append(self._synchronous)
@@ -306,8 +306,9 @@ class StepScheduler:
         if rejection.reason not in DELAYING_REJECTIONS:
             self._outcomes.appendleft((call, Failed(to_staging_error(rejection))))
             return
-        # After a quota's delay, the next try only writes the kept outcome. The step must run again instead if the
-        # configuration has changed, or if it has written a large value, whose file belongs to this attempt.
+        # After a quota's delay ("delayed"), the next try only writes the kept outcome. The step must run again instead
+        # if the configuration has changed ("stale_config"), or if it has written a large value, whose file belongs to
+        # this attempt.
         values = [outcome.result, *map(all_arguments, outcome.staged)]
         values += [task.signal.value for task in outcome.staged if task.signal is not None]
         if rejection.reason == "delayed" and not any(map(find_blobs, values)):

@@ -50,7 +50,7 @@ class Unwinder:
 
     def close(self) -> None:
         """Restore the trace function of the thread on which the function has ended."""
-        if self._count >= UNWIND_PATIENCE:
+        if self._count >= UNWIND_PATIENCE:  # Only then has `create` saved the trace function, and perhaps replaced it.
             sys.settrace(self._trace)
         self._count = 0
         self._last = None

@@ -57,8 +57,9 @@ class RecordedValues:
     def read_argument(self, converter: Converter, argument: Argument, is_accepted: bool) -> Any:
         """Convert an argument of the workflow. Only its first conversion may raise `ConversionError`.
 
-        That conversion runs the validators. It is over if the caller says that the argument `is_accepted`, if the code
-        has run, or if the journal has a record of the argument. The value is then restored instead.
+        Only that conversion lets the validators reject or change the value, and every later one is a restoration. The
+        first conversion has already happened if the function has run, if the journal has a record of the argument, or
+        if `is_accepted` says that a workflow has converted the argument for a call or a restart.
         """
         source = Observed("argument", argument.name[:TEXT_MAX])
         was_read = self._observations.has_progress
@@ -68,7 +69,8 @@ class RecordedValues:
                 source, argument.codec, lambda: argument.value, converter.parse, subject, was_read=was_read
             )
         value, observed = self._accept(source, argument.codec, argument.value, argument.name)
-        # The record is needed if it has a converted form, or if a validator could decide differently next time.
+        # `observed` differs from `source` if the data alone does not determine the value. It is recorded in that case,
+        # and also if a validator could decide differently next time.
         # Otherwise the next attempt gets the same value from the data, and the write can be saved.
         if observed != source or converter.traits.has_validators:
             self._observations.record(observed)
@@ -168,7 +170,8 @@ class RecordedValues:
     def store_reply(self, position: int, data: Any) -> tuple[bytes, int]:
         """Return the stored form of a reply and its size.
 
-        A reply that the journal already has is not written again. The limit of 0 makes the store only measure it.
+        The store writes the large parts of a value to blob files, but only up to `max_bytes`. If the journal already
+        has the reply, a limit of 0 keeps these files from being written again, and the size is still returned.
         """
         max_bytes = REPLY_MAX_BYTES if self._replay.messages.find_recorded_reply(position) is None else 0
         return self._dump(data, max_bytes)
@@ -205,7 +208,8 @@ class RecordedValues:
     def encode_signal(self, signal: SignalDefinition, value: Any, target: str) -> Any:
         """Return the JSON form of a value for another workflow.
 
-        A validator cannot reject a signal that the journal already has, or a value that `encode_accepted` allows.
+        If a validator rejects the value, a deploy may have made it stricter. The error is therefore ignored if the
+        journal already has this signal, or if `encode_accepted` finds that the workflow has accepted the value before.
         """
         try:
             return signal.encode(value)
@@ -332,8 +336,10 @@ class RecordedValues:
                 form = convert_named("", codec.encode, value, True)
         except ConversionError as error:
             raise DivergenceError(f"the defaults of the new fields in {subject} cannot be recorded: {error}") from None
+        # For an argument or signal, `_restore` takes the first record as the oldest form. The original data is recorded
+        # first, so that a rollback can return to it. The original data of a result is always tried, and needs none.
         if source.kind != "result" and not self._find(source):
-            self._observations.record(source)  # The original data remains the form for a rollback.
+            self._observations.record(source)
         self._observations.record(self._attach(source, form))
 
     def _attach(self, source: Observed, form: Any) -> Observed:

@@ -105,7 +105,7 @@ class HandleBase(HasOutput[R]):
 
     def __init__(self, task: str, key: str, converter: Converter | None) -> None:
         self._id = task
-        self.key = key
+        self.key = key  # Only a handle from a submission has a key, so `bool(key)` identifies the task's submitter.
         self._address = ""
         """If the task was found by a key, the address that requests use instead of its ID.
 

@@ -58,6 +58,7 @@ async def _upload(
                 UPLOAD_BLOB, body=content, content_type=BINARY, query=query, transfer_bytes=len(content)
             )
         except RequestRejectedError as error:
+            # "quota_burst" means that the blob alone is larger than the whole quota, and has another status (413).
             if error.status != HTTPStatus.TOO_MANY_REQUESTS and error.kind != "quota_burst":
                 raise
             return error

@@ -174,7 +174,8 @@ class ClientCore:
         """
         # A single task can share a request with concurrent calls.
         if len(prepared.bodies) == 1 and is_atomic:
-            if "update" in prepared.tasks[0]:  # A handler may not wait for the reply, so it must not send the update.
+            # `update_with_start` waits for a reply next. A handler may not wait, so it fails before anything is sent.
+            if "update" in prepared.tasks[0]:
                 await self.deadlock_guard.check()
             submission = prepared.to_submission()
             await self.sender.submit(submission, "submit")
@@ -367,9 +368,10 @@ class ClientCore:
                 return info
 
     def watch(self, task: str, listener: CompletionListener) -> None:
-        """Poll for a task until it finishes. No poll spans shards, so an unreachable shard delays no other.
+        """Poll for a task in the background, and call `listener` when it has finished.
 
-        Handlers have a waiter of their own, which fails instead of waiting for a task of the handler's cluster.
+        Each shard, which the tag in a task's ID names, has its own waiter, so an unreachable shard delays no other.
+        Calls from handlers get a separate waiter, which fails instead of waiting for a task of the handler's cluster.
         """
         in_handler = self.deadlock_guard.detect_handler()
         key = tag_of(task), in_handler

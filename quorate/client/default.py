@@ -125,7 +125,6 @@ def register_django_finder(finder: ClientFinder) -> None:
 
 def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
     """Return the client of the Quorate backend in Django's `TASKS` setting, if there is one."""
-    # Django 6 sets `TASKS` by default, and an older project may use the name for something else.
     backends = getattr(find_django_settings(), "TASKS", None)
     # Django 6 sets `TASKS` by default, and an older project may use the name for something else. The setting therefore
     # counts only if it is a mapping whose entries name a `BACKEND`.

@@ -122,7 +122,11 @@ class Pipeline:
     def submit(
         self, core: ClientCore, run: Callable[[Operation], None], call: Call, request: Mapping[str, Any]
     ) -> PendingTask:
-        """Queue a task, after waiting for the oldest ones if too many are pending. See `PendingTask` for the rest."""
+        """Queue a task, after waiting for the oldest ones if too many are pending.
+
+        `run` runs an async operation of the task's client, and `call` calls a function that uses `core` without
+        waiting. A block may use several clients, so each pending task is awaited through its own `run`.
+        """
         while self._is_full():
             self._pending[0].run(self._pending[0].wait)
         return self._add(core, run, call, request)
@@ -244,9 +248,10 @@ class Pipeline:
 
 
 def _is_interruption(error: BaseException | None) -> bool:
-    """Return whether a block was aborted, for example by Ctrl-C or a cancellation.
+    """Return whether a block was aborted, for example by Ctrl-C or a cancellation, and must not wait for its tasks.
 
-    `sys.exit` and closing a generator do not count. Python prints neither, so the unsent tasks would be lost silently.
+    An aborted block reports its unsent tasks only in a note on the exception. `sys.exit` and closing a generator do not
+    count, because Python prints neither exception, so those tasks would be lost silently.
     """
     return not isinstance(error, Exception | SystemExit | GeneratorExit | None)
 

@@ -110,7 +110,10 @@ def _check_restarted(client: Client, connect: Connect, peer: str, before: Member
 
 
 def _wait_for(check: Callable[[], str], timeout_s: float, drained: str) -> None:
-    """Poll `check` until it reports no problem, or raise `RollingRestartError` with the last problem."""
+    """Poll `check` until it reports no problem, or raise `RollingRestartError` with the last problem.
+
+    `drained` is the peer that a timeout would leave drained, or "". The error names it.
+    """
     deadline = time.monotonic() + timeout_s
     while True:
         try:

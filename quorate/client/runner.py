@@ -59,7 +59,9 @@ class BlockingRunner:
         """Run an operation and block until it returns."""
         if self._is_closed:
             raise RuntimeError("the client is closed; create a new one")
-        sys.audit("quorate.client")  # This lets a workflow's body forbid calls that open no new socket.
+        # An audit hook rejects I/O in a workflow's body. A call on an existing connection may cause no socket event, so
+        # the client raises an event of its own.
+        sys.audit("quorate.client")
         self.core.detect_fork()
         return self._drive(operation(self.core))
 
@@ -126,6 +128,7 @@ def _close(core: ClientCore, backend: BlockingBackend) -> None:
         try:
             await core.close()
         finally:
+            # `core.close` leaves the backend usable, because `release_at_exit` calls it too. This close is final.
             backend.is_closed = True
 
     # In a forked child, this first gives up the parent's sessions, so that closing does not release the parent's locks.

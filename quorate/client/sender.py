@@ -252,7 +252,8 @@ class Batch:
         error = line_error(line, submission.position)
         if line.status in UNKNOWN_STATUSES:
             submission.is_in_doubt = True
-        # A task may have been rejected only because it depends on an earlier line that must be retried.
+        # A permanent rejection is final, except in a batch with refs in which an earlier line must be retried. This
+        # task may have been rejected only because it refers to that line, so it is retried too.
         elif is_permanent(error) and not (self._has_refs and self._retryable):
             submission.settle(error)
             return
@@ -268,7 +269,7 @@ class _Lane:
         self.is_ordered = mode == "pipeline"
         self.wait_s = LONG_POLL_S if mode == "run" else 0.0
         self.queue: OrderedDict[Submission, None] = OrderedDict()
-        """Its length is limited by the number of blocked callers, or by the bounds of their pipelines."""
+        """The unsent submissions, in order. It needs no limit, because a caller blocks or has a bounded pipeline."""
         self.flusher: BackgroundTask | None = None
         """The background task that will send the next batch."""
         self.in_flight: dict[BackgroundTask, list[Submission]] = {}
@@ -298,7 +299,7 @@ class _Lane:
         batch = list[Submission]()
         size_bytes = 0
         for submission in islice(self.queue, MAX_BATCH_TASKS):
-            size_bytes += len(submission.body) + 1
+            size_bytes += len(submission.body) + 1  # Each task is followed by a newline.
             is_too_large = size_bytes > tasks_api.SHORT_STREAM_BYTES
             if batch and (is_too_large or _goes_alone(batch[0]) or _goes_alone(submission)):
                 break
@@ -466,6 +467,8 @@ class Sender:
                 # lines do not change the outcome of a settled one.
                 submission.is_in_doubt = True
                 submission.settle()
+            # Temporary errors are retried until the timeout, so one that remains means that the time has run out, or
+            # that the request was cancelled.
             has_timed_out = any(submission.error and not is_permanent(submission.error) for submission in batch)
             if lane.is_ordered and has_timed_out:  # Later tasks must not overtake these.
                 lane.fail_queue("the cluster did not accept the tasks before it in time")

@@ -127,7 +127,11 @@ class UpdateCall:
         return max(0.0, self._deadline - self._backend.now())
 
     async def _poll(self, *, is_first: bool) -> UpdateInfo:
-        """Poll once for the reply. The first poll is sent even if the caller has no time left."""
+        """Poll once for the reply, or raise `TimeoutError`.
+
+        The first poll is sent even if the caller has no time left, so that `timeout=0` still returns an existing reply.
+        The peer ends a poll at the caller's deadline, and the client allows `RESPONSE_GRACE_S` more for that response.
+        """
         remaining_s = self._remaining_s
         options = self._build_poll(LONG_POLL_S)
         if not remaining_s and not is_first:

@@ -176,7 +176,7 @@ class Standby:
                 async with self._election_async() as election:
                     while True:
                         leadership = await _campaign_async(election)
-                        with _suppress_loss(leadership):
+                        with _suppress_loss(leadership):  # After a lost lease, the loop campaigns again.
                             async with leadership:
                                 with _cancel_before_expiry(leadership, self._settings):
                                     return await function(leadership, *args, **kwargs)
@@ -188,6 +188,8 @@ class Standby:
             with self._election() as election:
                 while True:
                     leadership = retry_during_outage(election.campaign)
+                    # Leaving `leadership` releases it, and raises `LeaseLostError` if it was lost. `_suppress_loss`
+                    # swallows that error, so the result is discarded and the loop campaigns again.
                     with _suppress_loss(leadership), leadership:
                         return function(leadership, *args, **kwargs)
 

@@ -40,7 +40,7 @@ async def call_cancellably(runner: BlockingRunner, function: Callable[[Run], T])
     try:
         return await call_in_thread(runner, lambda: function(run))
     except asyncio.CancelledError:
-        with contextlib.suppress(RuntimeError):  # A closed client sends nothing.
+        with contextlib.suppress(RuntimeError):  # A closed client raises this, and has nothing left to cancel.
             runner.call(cancellation.cancel)
         raise
 
@@ -67,7 +67,8 @@ async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T
             future.set_result(function())
         except BaseException as error:  # noqa: BLE001 - raised in the caller
             future.set_exception(error)
-            del future  # Like the variables below, it would form a reference cycle with the error.
+            # The error's traceback refers to this frame, so this variable would close a reference cycle.
+            del future
 
     try:
         _thread.start_new_thread(contextvars.copy_context().run, (call, source))
@@ -85,13 +86,15 @@ async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T
 def follow(source: Future[T]) -> "asyncio.Future[T]":
     """Return a future on the running event loop that receives the outcome of the thread-safe future `source`.
 
-    It differs from `asyncio.wrap_future` in that cancelling it does not cancel `source`, the loop may be closed before
-    `source` is done, and it keeps `source` alive.
+    Unlike with `asyncio.wrap_future`, cancelling the returned future does not cancel `source`, and the loop may be
+    closed before `source` is done. The returned future also keeps `source` alive, because the client stops polling for
+    a task once its handle's future has been garbage collected.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
-    # `source` keeps its callbacks, so one that referred to it would keep the result in a reference cycle.
+    # `source` stores its callbacks, so `copy` and `notify` receive it as the argument `done`. A closure over `source`
+    # would form a reference cycle, and keep the result in memory until the next garbage collection.
     def copy(done: Future[T]) -> None:
         if future.done():
             return
@@ -101,14 +104,15 @@ def follow(source: Future[T]) -> "asyncio.Future[T]":
             future.set_result(done.result())
         else:
             future.set_exception(error)
-            future.exception()  # The caller may have stopped waiting, which asyncio would log.
+            # Mark the error as retrieved. asyncio would otherwise log it if the caller has stopped waiting.
+            future.exception()
 
     def notify(done: Future[T]) -> None:
         with contextlib.suppress(RuntimeError):  # The loop has been closed.
             loop.call_soon_threadsafe(copy, done)
 
     future.add_done_callback(lambda _: source)  # The callback does nothing, but holds a reference to `source`.
-    # The future of a handle overrides `add_done_callback` to stay alive, and keep the client polling, until its task
-    # has finished. The base class's method avoids that, so the polling ends once the caller discards `future`.
+    # `source` may be a handle's `_InfoFuture`, whose own `add_done_callback` keeps it alive until its task has
+    # finished. Calling the base class's method instead lets the polling end once the caller discards `future`.
     Future.add_done_callback(source, notify)
     return future

@@ -68,6 +68,7 @@ class CallArguments:
         names += [f"args[{position}]" for position in range(len(names), len(positional))]
         self._values = dict(zip(names, self._positional, strict=False)) | self._keywords
         # The size of a fingerprint is limited, so a call with very many arguments has one digest for all of them.
+        # A digest takes two hexadecimal digits per byte, and the rest of the estimate is for the JSON punctuation.
         if sum([len(name.encode()) + 3 * DIGEST_BYTES for name in self._values]) > NAMES_MAX_BYTES:
             self._values = {ALL: self._values}
         self._digests = {name: _digest(value) for name, value in self._values.items()}
@@ -160,6 +161,8 @@ class CallArguments:
         digests = []
         for name in layout.digests:
             data = self._values[name] if name in self._values else normalize(defaults.get(name))
+            # A deploy may have added fields with defaults, which the recorded digest does not cover. `optional` names
+            # the fields that have defaults. If the argument types have none, there is nothing to remove.
             old = self._remove_new_fields(data, name, layout, has_extras) if self._traits.optional else data
             digests.append(_digest(old))
         return tuple(digests)
@@ -193,7 +196,7 @@ class CallArguments:
         """
         if _digest(data) == recorded.digests[name]:
             return True
-        if not self._traits.optional:
+        if not self._traits.optional:  # No field has a default, so no new field can explain the difference.
             return False
         # The fingerprint does not say whether an object with other keys than fields was a mapping or a model that
         # allows extra fields, so both are tried.
@@ -245,9 +248,10 @@ class CallArguments:
         }
 
     def _is_extension(self, data: dict[str, Any], keys: tuple[str, ...]) -> bool:
-        """Return whether an object can have had these keys before it gained fields with defaults."""
+        """Return whether the object `data` can be a recorded object with `keys`, plus new fields that have defaults."""
         others = data.keys() - keys
-        if ALL in keys:  # The recorded object had further keys that were not fields, so this one needs some too.
+        # `ALL` stands for recorded keys that were not fields, as in a mapping, so `data` needs some other keys too.
+        if ALL in keys:
             return bool(others) and all(key in data or key == ALL for key in keys)
         return others <= self._traits.optional and all(key in data for key in keys)
 

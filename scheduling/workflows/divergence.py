@@ -31,6 +31,7 @@ def _describe_difference(recorded: Called, new: Call) -> str:
     # The previews of both calls are equal, so they would not show the difference.
     where = f" at {new.record.line}" if new.record.line else ""
     problem = f"passes another value for the argument `{difference.name}`{where}"
-    if f'"{difference.name}":' in recorded.arguments:  # The difference lies beyond the beginning of both values.
+    # If the preview includes this argument, its old and new values begin alike, so quoting the new one would not help.
+    if f'"{difference.name}":' in recorded.arguments:
         return problem
     return f"{problem}, which is now {difference.value or 'omitted'}"

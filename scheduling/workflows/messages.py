@@ -51,7 +51,7 @@ class Messages:
         self.read_counts: Counter[str] = Counter()
         """How many messages of each name the code has read or skipped."""
         self.read_bytes = 0
-        """The size of their entries."""
+        """The total size of the journal entries of those messages."""
         self.answers: dict[int, Answer] = {}
         """The updates that the code has answered in this replay, by position."""
         self._task = task

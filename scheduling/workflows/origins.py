@@ -26,6 +26,8 @@ def follows(origin: Origin | None, step_origin: Origin | None, step_number: int)
     That is true for the step's own branch, and for the branches that it has created since it requested the step. If
     that branch has ended, its creator may react instead, so the same rule applies to the creator. After a branch has
     returned normally, however, the creator's new branches are exempt, because they usually handle other requests.
+
+    `step_origin` is the branch that requested the step, and `step_number` is the request count at that time.
     """
     owner = step_origin
     includes_new_branches = True

@@ -32,8 +32,9 @@ class Publications:
         self.pending: dict[str, Publication] = {}
         """The latest value of each name, if it has yet to be committed."""
         self._corrections = 0
-        """The number of retries after an error in the body itself. The corrected code may set another value there."""
+        """The number of manual retries after an error in the body itself, which only corrected code can get past."""
         self._committed: dict[str, Moment] = {}
+        """The moment at which the committed value of each name was set."""
         self._names: set[str] = set()
         """The names that the code has set in this replay."""
         self._last_event = (0, 0)
@@ -48,7 +49,7 @@ class Publications:
 
         Raises:
             ValueError: The code exceeds a limit.
-            ObsoleteNamesError: It does so only together with earlier code.
+            ObsoleteNamesError: The code exceeds the limit on names, which include some that were set before a deploy.
         """
         if len(value) > MAX_PUBLISHED_BYTES:
             raise ValueError(
@@ -71,9 +72,9 @@ class Publications:
     def _describe_excess(self, name: str, event: tuple[int, int]) -> Exception:
         """Return the error for a new name that exceeds the limit on the number of names."""
         problem = f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those"
-        # Unchanged code would by now have set every name that was committed at an earlier event. If it has not, a
-        # deploy is to blame, and the workflow is held instead of failing. `BEFORE_START` marks a name from before a
-        # restart, which the code need not set again.
+        # Unchanged code would by now have set every name that was committed before the current `event`, which is the
+        # first two items of a moment. If it has not, a deploy is to blame, and the workflow is held instead of failing.
+        # `BEFORE_START` marks a name from before a restart, which the code need not set again.
         earlier = {each for each, moment in self._committed.items() if moment != BEFORE_START and moment[:2] < event}
         if obsolete := earlier - self._names:
             return ObsoleteNamesError(f"{problem} that it set before a deploy, such as {min(obsolete)}; reuse them")

@@ -63,7 +63,7 @@ class Replay:
         """
         self.started: Started | None = None
         self.runtime = 0
-        """`Started.runtime`. A later release keeps its earlier behavior for the journals of earlier versions."""
+        """The version of the rules by which this journal is written and replayed. See `Started.runtime`."""
         self.release = Trigger()
         """Fires with the next `Released` entry."""
         self.cancellation = Trigger()
@@ -278,7 +278,7 @@ class Replay:
         steps and external calls that have not started, are dropped. The queued children remain for the driver.
 
         Raises:
-            DivergenceError: One of them is a call that the code has not requested.
+            DivergenceError: A remaining entry records a call, wait or reply that the code has not repeated.
         """
         for entry in self.entries[self.cursor :]:
             self._check_requested(entry, how)
@@ -369,7 +369,7 @@ class Replay:
         nothing if a retry follows, because the code may take another path after a retry.
 
         Raises:
-            DivergenceError: An earlier attempt went on from here without reading it.
+            DivergenceError: An earlier attempt went on from here without reading the value.
         """
         later = next(filter(self._is_unrequested, self.entries[self.cursor : self._requests_end]), None)
         if later is not None and not self._has_later_retry():

@@ -91,6 +91,7 @@ class RequestedCalls:
     def start_timer(self, due_ms: int, line: str = "") -> Call:
         """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
         line = line[-TEXT_MAX:]
+        # The ID uses the time that the code has asked for, although the record may get a later one after a retry.
         call_id = self._derive_id(f"timer/{due_ms}")
         record = self._recorded.take_timer(call_id)
         if record is not None:
@@ -193,7 +194,7 @@ class RequestedCalls:
     # --- Events that are delivered. `position` orders the calls that fire. ---
 
     def on_due(self, call: Call, position: int) -> None:
-        """Fire a timer, or queue the next try of a step."""
+        """Handle a call whose time has come: fire a timer, or queue a step whose delay before a retry is over."""
         if call.record.kind == "timer":
             self.observe(call)
             call.fire(position)

@@ -65,7 +65,10 @@ class SagaBlock:
         return self.paired if first in self.paired else []
 
     def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
-        """Return the digests of the compensations' arguments that no successful call in the block has received."""
+        """Return the digests of the compensations' arguments that no call of the block in `may_have_effect` has too.
+
+        Such an argument suggests that the compensation undoes a call from before the block. See `_list_maybe_undone`.
+        """
         digests: set[str] = set()
         for call in self.calls:
             if call.record.compensates:
@@ -173,10 +176,12 @@ def plan_rewind(run: FailedRun) -> Raised:
 def _is_reaction(call: Call, error_at: int) -> bool:
     """Return whether a call belongs to the handling of the error, so that a retry discards it.
 
-    That applies to a call that was made after the error in an `except` or `finally` block, such as an alert, and to
-    every timer that was started after the error. Any other call after the error keeps its result, like the later items
-    of a loop that collects its errors. A compensation is never a reaction, because it is discarded or kept together
-    with its saga.
+    That applies to a call that was made after the error in an `except` or `finally` block, such as an alert. Any other
+    call after the error keeps its result, like the later items of a loop that collects its errors. A compensation is
+    never a reaction, because it is discarded or kept together with its saga.
+
+    A timer after the error always counts as a reaction, and `handles_error` is not set for timers. Discarding a timer
+    repeats no work, because it has neither an effect nor a result. The code starts a new one if it gets there again.
     """
     if call.number <= error_at or call.record.compensates:
         return False
@@ -244,6 +249,7 @@ def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequenc
         digests = list_argument_digests(call.record.fingerprint)
         if call.outcome is not None and call.outcome.result:
             digests |= list_result_digests(call.outcome.result)
+        # Calls are numbered from 1, so the default of 0 never matches a value that no compensation has received.
         if any(call.number <= saga_starts.get(digest, 0) for digest in digests):
             maybe_undone.append(call)
     return maybe_undone

@@ -65,7 +65,7 @@ class Timers:
         return due_ms is not None and due_ms <= at_ms
 
     def take_due(self) -> Call:
-        """Remove the earliest call, after `is_due` has returned True."""
+        """Remove and return the timer or the retried step that is due first. `is_due` must have returned True."""
         _, _, call = heapq.heappop(self._heap)
         if call.record.kind == "timer":
             self.last_expired = call.id

@@ -281,6 +281,7 @@ def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool =
     if not (was_waiting or was_inside):
         return
     if current.on_death != "break":
+        # The party has entered but not departed, so the exit phase has never counted it as present.
         _adjust_parties(store, current, present=0, lost=1)
     elif has_withdrawn:
         _end(store, current, "broken", coded("barrier.party_withdrew", party=arrival.party))

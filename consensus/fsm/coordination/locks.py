@@ -197,7 +197,8 @@ def _give_up(store: Store, ticket: LockTicket, key: str) -> bool:
 def withdraw(store: Store, command: Withdraw) -> Done:
     """Cancel an owner's requests, whether or not they were granted. Return the numbers of the removed tickets."""
     tickets = [ticket for name in command.names for ticket in _tickets_to_withdraw(store, command, name)]
-    # Withdrawing one lock of an incomplete request for several locks also removes the others.
+    # Withdrawing one lock of an incomplete request for several locks also removes the others. The generator is lazy,
+    # so it skips the tickets that an earlier call of `_give_up` has removed in this way.
     remaining = (ticket for ticket in tickets if ticket.number in store.locks.tickets.records)
     return Done([str(ticket.number) for ticket in remaining if _give_up(store, ticket, command.key)])
 

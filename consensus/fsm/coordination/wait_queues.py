@@ -149,6 +149,7 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
     name = ticket.remaining[0]
     remaining = ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
+    # This is the `LockTicket.identity` that the new ticket would have. It differs only in the address.
     if store.locks.index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
         # The owner has made a separate request for that lock in the meantime, and cannot have two.
         remove_ticket(store, ticket, "abandoned", coded("lock.other_request", name=name))
@@ -158,6 +159,7 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
         if cycle:
             remove_ticket(store, ticket, "deadlock", cycle)
             return
+    # A request has one `limit` for all its locks. Tickets do not store it, so it comes from the lock just granted.
     open_primitive(store, address, store.locks.primitives.records[ticket.address].limit)
     number = store.next_ticket()
     enqueue(store, replace(ticket, number=number, name=name, remaining=remaining, fence=0, keys=list(ticket.keys)))
@@ -252,6 +254,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
     def wait_at(other: Address) -> WaitEdge[Party]:
         """Describe a wait for a lock, but hide its name if it is in another namespace."""
         wait = _wait_at(store, other)
+        # An address is (kind, namespace, name).
         if other[1] != address[1]:
             return wait._replace(resource="")
         # By then, the party itself will hold the locks that its request takes first.
@@ -259,6 +262,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
 
     found = find_deadlock(party, _wait_at(store, address), waits_of)
     waits = [f"{owner or lease} -> {resource}" if resource else "..." for (lease, owner), resource in found]
+    # The cycle ends where it began: at the owner name of `party` or, if it has none, at its lease.
     return " -> ".join([*waits, party[1] or party[0]]) if waits else ""
 
 
@@ -269,6 +273,7 @@ def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
     of its holders.
     """
     holders = [ticket.party for ticket in holders_of(store, address, SEARCH_LIMIT)]
+    # An address is (kind, namespace, name).
     any_release_suffices = address[0] == "semaphore"
     if any_release_suffices and len(holders) == SEARCH_LIMIT:
         holders = []  # Too many holders to search. Assume that one of them will release.

@@ -236,6 +236,7 @@ def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -
     length = 0
     for number, chunk in enumerate(chunks):
         is_next = (chunk.task, chunk.number, chunk.start) == (record.task, number, length)
+        # No valid chunk has more than `CHUNK_BYTES` entries, and `decode` needs a `count` that fits in two bytes.
         if not is_next or not 0 < chunk.count <= CHUNK_BYTES:
             return False
         length += len(chunk.decode())

@@ -75,6 +75,7 @@ def estimate_task_bytes(task: Task, payload: int) -> int:
     if task.labels:
         # Each label is also stored in a table and in the index of that table.
         row += 2 * (len(encode(task.labels)) + LABEL_BYTES * len(task.labels))
+    # The remaining terms estimate the index entries of the row, which repeat its names and its lineage.
     return row + INDEX_BYTES + names + len(task.namespace) + lineage
 
 

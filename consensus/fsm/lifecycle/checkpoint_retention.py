@@ -20,6 +20,7 @@ def discard_unneeded(store: Store, task: TaskId, state: State) -> None:
         record.is_closed = True
         record.resumable = state is State.FAILED  # Only a failed task can be retried.
         if state is State.SUCCEEDED:
+            # `final` is the number of the checkpoint that was committed with the result, if there is one.
             record.saved = [saved for saved in record.saved if saved.number == record.final]
         elif state is State.CANCELLED:
             record.saved = []

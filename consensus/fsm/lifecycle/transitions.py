@@ -90,6 +90,7 @@ def enqueue(store: Store, task: Task, kind: str) -> None:
     """Move a task to `blocked`, `scheduled` or `ready`, according to its dependencies and start time.
 
     `kind` names the timeline event. The caller must have removed the task from the indexes of its previous state.
+    A delay sets `not_before_ms` too, so that field is 0 only if the task has neither a delay nor a start time.
     """
     if task.pending_dependencies:
         task.state = BLOCKED
@@ -217,7 +218,8 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
     report adds the handler's stack to the task's error.
     """
     session = store.sessions.records.get(task.peer) if task.state is RUNNING else None
-    # Without the session in which the attempt has started, nobody would report the stop.
+    # Without the session in which the attempt has started, nobody would report the stop. A task has at most one record
+    # in `stopping`, and an existing one is kept.
     if session is None or session.incarnation != task.incarnation or task.id in store.stopping.records:
         return
     attempt = StoppingAttempt(

@@ -115,17 +115,24 @@ class ClaimableTasks:
         self.counts: Counts[SlotPool] = Counts()
         """The number of claimable tasks for each pool that has any. A task counts for every pool that it could use."""
         self.has_news = False
-        """Whether the last entry changed the tasks of a pool that still has some, or made tasks wait for attempts."""
+        """Whether the leader must announce the commit of the last entry at once.
+
+        It must if the entry has changed the claimable tasks of a pool that still has some, or if a class has begun to
+        wait for a quota or resources that running attempts hold.
+        """
         self.check_count = 0
-        """The number of calls of `check_code`, which is all that changes the counts between two entries."""
+        """The number of calls of `check_code`, which tells a reader that `counts` may have changed without an entry."""
         self.candidates = ClassSelection()
         """The classes that a planner must consider: those that are claimable or wait for resources."""
         self.unchecked: dict[SchedulingClass, CodeChecks] = {}
         """The classes for which `check_code` has work."""
         self._statuses: dict[SchedulingClass, ClassStatus] = {}
         self._by_scope: dict[Scope, dict[SchedulingClass, None]] = {}
+        """The classes that a change in each scope can affect."""
         self._awaited: Counts[Scope] = Counts()
+        """The number of classes that wait for each namespace's quota, and for resources."""
         self._changed_pools: set[SlotPool] = set()
+        """The pools whose claimable tasks have changed, from which `update` computes `has_news`."""
         for task_class in store.ready.list_classes():
             self._evaluate(task_class)
         self._forget_changes()
@@ -234,7 +241,8 @@ class ClaimableTasks:
         if not task_class.keys.head:
             self._set_obstacles(task_class, status, (), frozenset(), ())
             del self._statuses[task_class]
-        elif status.code is None and task_class.may_be_pinned:  # A started workflow needs its own version.
+        elif status.code is None and task_class.may_be_pinned:
+            # The class has gained a started workflow, which keeps its version, so tasks can now need different code.
             status.code = self._begin_code_checks(task_class)
         self._count(task_class, status)
 
@@ -295,7 +303,7 @@ class ClaimableTasks:
         # `_awaited` counts the classes that wait for each scope. Adjust it for those that this class gains or loses.
         for scope in awaited ^ status.awaited:
             self._awaited.adjust(scope, 1 if scope in awaited else -1)
-            # Peers must learn at once that tasks have begun to wait for their attempts.
+            # The peers must learn at once that the end of a running attempt can now make this class claimable.
             self.has_news |= scope in awaited
         if scopes != status.scopes:
             for scope in status.scopes:

@@ -116,6 +116,7 @@ def _eligibility_on(store: Store, router: ArgumentRouter, task: Task, session: P
     if route is not None and session.peer in route:
         reason = class_blocking_reason(store, task, session)  # The route has already settled the version.
     elif route is not None and has_version(store, session, task):
+        # The peer has the version but is not on the route, so its handler rejects the arguments.
         return PeerEligibility(session.peer, NO_SUITABLE_PEER, (router.describe_mismatch(task, session.peer),))
     else:
         reason = blocking_reason(store, task, session)

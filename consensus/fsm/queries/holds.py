@@ -114,4 +114,5 @@ def _waits_for_runs(schedule: ScheduleRecord, run_count: int) -> bool:
         # A paused schedule has no next occurrence, and with `replace`, the next occurrence cancels the earlier run. In
         # both cases, only a run that is already queued has to wait.
         return schedule.has_releasable_run
+    # `allow` lets up to `MAX_LIVE` runs overlap. The remaining policies start no run while another is unfinished.
     return schedule.spec.overlap != "allow" or run_count >= MAX_LIVE

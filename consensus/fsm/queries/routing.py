@@ -46,9 +46,11 @@ class ArgumentRouter:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._checked_index = -1
+        """The log index at which `_drop_outdated_routes` last checked the cache."""
         self._inputs: dict[str, tuple[object, ...]] = {}
         """For each handler that has cached routes, the state from which they were computed."""
         self._routes: dict[tuple[TaskId, bool, int], Route | None] = {}
+        """The cached routes, by the `_cache_key` of their task."""
 
     def is_mixed(self, handler: str) -> bool:
         """Return whether the signature of a handler depends on the peer or on the version that a rollout selects."""
@@ -208,6 +210,7 @@ class ArgumentRouter:
         serving = self._serving(record.name)
         with_version = [session.peer for session in serving if has_version(store, session, task)]
         versions = {peer: version_for(store, task, peer) for peer in with_version}
+        # A route maps each peer to "" if it runs the usual version, or else to the version that it must use instead.
         route = {peer: "" for peer in with_version if _accepts(record.declaration_on(peer), versions[peer], args)}
         if not route and with_version:
             # The version that the rollout selects rejects the arguments everywhere, so try its other version.

@@ -218,8 +218,8 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def is_simple(self) -> bool:
         """Whether the filter uses only the fields that every task event has: namespace, queue, state and handler."""
-        # `reason` and `lineage_scope` may be set too. The caller checks the first, and the second matters only together
-        # with `parent` or `root`.
+        # The comparison holds if every other field has its default. Two more fields may be set: `reason`, which the
+        # caller of `matches` checks, and `lineage_scope`, which matters only together with `parent` or `root`.
         return self == TaskFilter(
             self.namespace, self.queue, self.state, self.handler, reason=self.reason, lineage_scope=self.lineage_scope
         )

@@ -56,7 +56,8 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     if outcome is None:  # `reconcile` has already rejected such a malformed result.
         return
     if task.state is RUNNING and offline_result.fence == task.fence and offline_result.attempts == 1:
-        # The attempt started before the network partition, and its fencing token is still valid.
+        # The attempt started before the network partition, and its fencing token is still valid. A rejection is
+        # dropped, because the calling command may already have changed the state, and so cannot be rejected any more.
         rejection_of(attempts.finish, store, Finish(task.id, task.fence, offline_result.ops))
         return
     _begin(store, task, offline_result)
@@ -113,6 +114,8 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     task.failures += offline_result.attempts - 1  # All attempts before the last one have failed.
     task.state = RUNNING
     task.reason = ""
+    # The attempt has already run, so the task waits for no dependency, and the attempt belongs to no current process
+    # (incarnation) of its peer.
     task.pending_dependencies = 0
     task.peer = offline_result.peer
     task.incarnation = 0

@@ -97,6 +97,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
         namespace=conflict.namespace,
         queue=spec.queue,
         after=(result,),
+        # An interrupted attempt has no result, but may have had side effects to undo.
         run_after_failure=True,
         timeout_ms=spec.timeout_ms,
         retry=Retry(max=spec.retries),
@@ -112,7 +113,8 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
 def _store_result(store: Store, result: bytes | None) -> TaskId:
     """Store `result` under a placeholder task ID, and return that ID.
 
-    A merge or compensation task lists the ID as a dependency in order to receive the result as an argument.
+    A merge or compensation task lists the ID as a dependency in order to receive the result as an argument. `result` is
+    None for an attempt that has failed, and the placeholder is then a failed dependency.
     """
     name = _new_id(store)
     restore_tombstone(store, FinishedDependency(name, State.FAILED if result is None else State.SUCCEEDED, result))

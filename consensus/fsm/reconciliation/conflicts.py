@@ -69,10 +69,13 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
 def find_in_state(store: Store, offline_result: OfflineResult) -> Task | None:
     """Return the task of an uploaded result from the replicated state, by its ID or else by its idempotency key.
 
-    If it is not there, the uploading peer has to search its history of ended tasks.
+    Return None if the state has no full record of it. The uploading peer then has to search its history of ended tasks.
     """
+    # A known ID takes precedence over the key, even if its tombstone has no full record and the result is None.
     if store.knows_task(offline_result.task):
         return store.find_task(offline_result.task)
+    # A task that was submitted in the minority partition may also have been submitted to the majority, with the same
+    # key and another ID.
     new = offline_result.new
     holder = store.tasks.keys.get((new.namespace, new.key)) if new is not None and new.key else None
     return None if holder is None else store.find_task(holder)
@@ -104,6 +107,7 @@ def _is_end_of(task: Task, offline_result: OfflineResult) -> bool:
     """Return whether an uploaded attempt is the one with which a task has already ended."""
     runtime = task.runtime
     if runtime is not None and runtime.island_stamp:  # The task has ended with an uploaded attempt, at this time.
+        # `adoption._begin` has stored that time as at least 1.
         return runtime.island_stamp == max(1, offline_result.ended_stamp) and task.peer == offline_result.peer
     # The attempt began before the partition, and its `Finish` may have committed without the peer learning of it.
     has_failed = any(isinstance(op, SetError) for op in offline_result.ops)
@@ -218,7 +222,11 @@ def next_expiry(store: Store, timer: tuple[int, int]) -> int:
 
 
 def expire(store: Store, timer: tuple[int, int]) -> None:
-    """Delete a settled conflict. An early deletion is counted, because the conflict has the losing side's result."""
+    """Delete a settled conflict.
+
+    A conflict is deleted before its expiry time if the table is too large (see `next_expiry`). That case is counted,
+    because the losing side's result is lost with it.
+    """
     _, number = timer
     conflict = store.reconciliation.conflicts.drop(number)
     if conflict.until > store.now.elapsed:
@@ -240,6 +248,7 @@ def cluster_side(task: Task) -> ConflictSide:
 def _island_side(offline: OfflineResult) -> ConflictSide:
     """Summarize an uploaded result for a conflict record."""
     outcome = outcome_of(offline)
+    # The attempt has ended, so its end stamp must not be 0, which `cluster_side` uses for an unfinished task.
     attempt = (offline.peer, offline.attempts, offline.started_stamp, max(1, offline.ended_stamp))
     if isinstance(outcome, SetResult):
         return ConflictSide(State.SUCCEEDED, *attempt, outcome.result)

@@ -69,7 +69,11 @@ def _is_foreign(store: Store, offline_result: OfflineResult) -> bool:
 
 
 def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: OfflineResult) -> str:
-    """Apply one uploaded result, and return the word that describes what became of it."""
+    """Apply one uploaded result, count it in `episode`, and return what became of it.
+
+    The result is `adopted` by an unfinished task of the cluster, or `imported` together with a task that is new to the
+    cluster. Otherwise, it is a `duplicate`, causes a `conflict`, or is `rejected` because it belongs to another shard.
+    """
     if _is_foreign(store, offline_result):
         return "rejected"
     match = match_task(store, offline_result)
@@ -98,7 +102,8 @@ def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineR
         raise Rejection("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
     if offline_result.new is not None and not _is_foreign(store, offline_result):
         check_owned(store, (offline_result.new.namespace,))  # If the shard is not active yet, the peer retries.
-    # The uploader has searched its history for such a task, and that search must be recent enough to have found it.
+    # A task that is not in the state may have ended earlier, so the uploader has searched its history for it. That
+    # search is outdated if a task has since left the state, and was not yet in the history that the uploader searched.
     if find_in_state(store, offline_result) is None:
         store.check_lookup(command.lookup_index)
     for op in offline_result.ops:

@@ -52,7 +52,7 @@ class BlobPool:
 
     def __init__(self) -> None:
         self.rows: SortedIndex[int] = SortedIndex()
-        """The keys of the `HistoryBlobs` records."""
+        """The `end_seq` of the rows that refer to blobs. `by_namespace` has the same rows for each namespace."""
         self.by_namespace: LargeGroups[str, int] = LargeGroups()
         self.references: Counts[BlobId] = Counts()
         self.size_bytes = 0
@@ -66,6 +66,7 @@ class BlobPool:
         self.rows.adjust(record.end_seq, change)
         self.by_namespace.adjust(namespace, record.end_seq, change)
         for blob in record.blobs:
+            # `_count_distinct` returns 1 for the first reference, -1 when the last is removed, and otherwise 0.
             self.size_bytes += size_of(blob) * _count_distinct(self.references, blob, change)
             if _count_distinct(self._namespace_references, (namespace, blob), change):
                 self.namespace_bytes.adjust(namespace, change * size_of(blob))

@@ -171,6 +171,7 @@ class LockIndex:
         self.timeouts: SortedIndex[tuple[int, int]] = SortedIndex()
         """(due time, `LockTicket.number`) for each waiter with a timeout and each holder with a maximum hold time."""
         self.lock_delays: SortedIndex[tuple[int, Address]] = SortedIndex()
+        """(`delayed_until`, address) for each lock that is unavailable because a holder has lost its lease."""
         self.break_expiry: SortedIndex[tuple[int, Address]] = SortedIndex()
         """(expiry time, address) for each record of a forced release."""
         self.ticket_counts: Counts[tuple[str, bool]] = Counts()

@@ -56,15 +56,17 @@ def order_key(task: Task) -> int:
 def is_workflow_work(task: Task) -> bool:
     """Return whether a task is a workflow or the child of one, and no priority plugin decides its position."""
     runtime = task.runtime
+    # A workflow has a `workflow_role`. A plain child has none, but has the `start_rank` of its workflow.
     if runtime is None or not (runtime.position.start_rank or runtime.workflow_role):
         return False
     return task.options is None or task.options.priority_offset_ms is None
 
 
 def start_key(task: Task) -> int:
-    """Return the `order_key`, moved so that workflows and their children go in the order in which they have started.
+    """Return the key by which the ready queue sorts a task: its `order_key`, combined with its start rank.
 
-    Those with a near deadline go before the others, and the workflows that have not started go last.
+    For a plain task, this is the `order_key`. Among workflows and their children of one priority, those with a near
+    deadline go first, then the others in the order in which the workflows have started, then the unstarted workflows.
     """
     key = order_key(task)
     return key - rank_offset_of(task) if is_workflow_work(task) else key
@@ -125,6 +127,7 @@ def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts])
     Each queue has the `order_key`s of one scheduling class or throttle. `ready_before` is in cluster monotonic time.
     Return None if there is no such task.
     """
+    # The search keeps the lowest (ready time, `seq`). If that is still `limit` at the end, no task was old enough.
     oldest = limit = with_seq(ready_before, 0)
     for keys in queues:
         # The result is a task to promote, so a queue that already has enough promoted tasks is skipped.

@@ -45,9 +45,11 @@ class StagingIndex:
         self.by_parent: LargeGroups[TaskId, tuple[int, TaskId]] = LargeGroups()
         """(position, ID) of each parent's staged tasks."""
         self.needed: Counts[TaskId] = Counts()
+        """The number of staged tasks that keep each task in the replicated state. See `StagedTask.needed`."""
         self.keys: dict[str, Counts[tuple[TaskId, bytes]]] = {}
         """(parent, digest) of the staged tasks with each idempotency key, by its `name_submission`."""
         self.namespaces: Counts[str] = Counts()
+        """The number of staged tasks in each namespace, which already count towards its quota."""
         self.throttles: Counts[ThrottleKey] = Counts()
 
     def adjust_attempt(self, record: StagingRecord, change: int) -> None:

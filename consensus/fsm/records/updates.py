@@ -40,10 +40,11 @@ def read_update(record: ArchivedRecord | None) -> UpdateRecord | None:
 class UpdateIndex:
     def __init__(self) -> None:
         self.by_key: Groups[tuple[TaskId, str], int] = Groups()
-        """The updates by their first or current run, and their key."""
+        """The update numbers by (run, idempotency key). An update is listed under its first and its current run."""
         self.by_submission: Groups[tuple[str, str], int] = Groups()
         """The updates with start by their namespace and key."""
         self.pending: LargeGroups[TaskId, int] = LargeGroups()
+        """The updates by their current run, which has yet to answer them."""
 
     def adjust(self, update: UpdateRecord, change: int) -> None:
         """Add or remove a pending update. It has two runs once a workflow has passed it on to its next run."""

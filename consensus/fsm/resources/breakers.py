@@ -70,7 +70,8 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
     # A breaker has no record until an attempt fails, so that healthy handlers cost nothing.
     if totals.failed or ("handler", handler) in records:
         _update_breaker(store, "handler", handler, task.fence, totals)
-    # Any failure makes all peers count their outcomes for a while, so that they can be compared.
+    # Any failure creates or extends the `ALL_PEERS` marker. While it exists, the outcomes of all peers are counted, so
+    # that they can be compared.
     if rule is not None and totals.failed:
         _set_due(store, _get_or_create(store, "peers", "", rule), store.now.elapsed + rule.window_ms)
     if ALL_PEERS in records or ("peer", task.peer) in records:
@@ -125,14 +126,14 @@ def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
     """Add an outcome to the window of a closed breaker, and set the time at which its record is deleted.
 
     A handler's record is kept for one window after its last failure. A peer's record expires together with the
-    `ALL_PEERS` marker, which is one window after the last failure on any peer.
+    `ALL_PEERS` marker, one window after the last failure on any peer, so that all peers' records cover the same period.
     """
     elapsed = store.now.elapsed
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
-    # The records of all peers expire together with the marker, so that they cover the same period.
     marker = store.breakers.records.get(ALL_PEERS) if breaker.kind == "peer" else None
-    # Without the marker, a peer's breaker needs a timer even after a success, or a new record would never expire.
     if marker is None:
+        # This is a handler's breaker, or a peer's whose marker has expired. The latter needs a timer even after a
+        # success, because its record may be new and would otherwise never expire.
         if totals.failed or breaker.kind == "peer":
             _set_due(store, breaker, elapsed + breaker.rule.window_ms)
     elif breaker.due != marker.due:
@@ -151,6 +152,7 @@ def _should_open(store: Store, breaker: Breaker) -> bool:
     succeeded = sum([other.succeeded for other in totals])
     failed = sum([other.failed for other in totals])
     has_enough_successes = succeeded >= rule.failures
+    # The failure rate of the other peers must be below `rule.percent / HEALTHY_RATE_DIVISOR`, without a division.
     has_low_failure_rate = failed * 100 * HEALTHY_RATE_DIVISOR < rule.percent * (succeeded + failed)
     return has_enough_successes and has_low_failure_rate
 

@@ -39,7 +39,10 @@ def create(store: Store, command: CreateJoinToken) -> Done:
 
 
 def revoke(store: Store, command: RevokeJoinToken) -> None:
-    """Delete a join token or, if the command names a peer, only stop that peer from repeating its join."""
+    """Delete a join token or, if the command names a peer, only stop that peer from repeating its join.
+
+    That peer stays in `joined`, so it counts towards the token's `uses`, but with a digest that no secret has.
+    """
     token = store.join_tokens.records.get(command.name)
     if token is None or (command.peer and command.peer not in token.joined):
         raise Rejection("unknown_join_token", field="token")

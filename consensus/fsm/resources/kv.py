@@ -50,6 +50,7 @@ def plan_changes(store: Store, writes: list[Change]) -> KvChanges:
     changes = KvChanges()
     for write in writes:
         key = write.namespace, write.key
+        # An expected version is compared with the state before the batch, but an increment sees the earlier writes.
         _check_version(store, write)
         if isinstance(write, DeleteValue):
             changes.after[key] = None

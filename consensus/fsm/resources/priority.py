@@ -97,7 +97,8 @@ def update_boost(store: Store, task: Task) -> None:
         inherited.tail_ms,
         task.failures,
     )
-    # A deadline or a dependent task must not let a workflow overtake an earlier one with the same throttle.
+    # Workflows with the same throttle take their turns in order, so a deadline or a dependent task must not let one
+    # overtake an earlier one.
     keeps_order = task.throttle is not None and store.is_workflow(task.handler)
     boost = 0 if keeps_order else boost_ms(inputs)
     if boost != runtime.position.boost_ms:

@@ -193,6 +193,7 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
 
 def _finish(store: Store, rollout: RolloutRecord, state: RolloutState, principal: str, reason: Detail) -> None:
     """Move a rollout to its final state. Its totals stay, but its windows are no longer needed."""
+    # The state decides which version a task needs, so `edit` makes the peers check the handler's ready tasks again.
     with store.rollouts.edit(rollout):
         rollout.state = state
     rollout.old_stats = _without_window(rollout.old_stats)

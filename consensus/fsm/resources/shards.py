@@ -46,7 +46,8 @@ def identify(store: Store, identity: ShardIdentity) -> None:
     A group that has run without shards has served all namespaces, so it continues without waiting for other shards.
     """
     if not store.shard.records:
-        # Only a new default shard must wait to be accepted. Registered handlers show that a group is not new.
+        # Every namespace starts in the default shard, so a new default shard must not serve until it has read the other
+        # shards' records (see `ActivateShard`). Registered handlers show that a group is not new.
         is_active = identity.name != identity.default or bool(store.handlers.records)
         group = ShardGroup(identity.name, identity.group_id)
         store.shard.put(ShardRecord(identity.name, identity.default, group, is_active))
@@ -97,16 +98,18 @@ def find_data(store: Store, namespace: str) -> str:
     ended = (
         tombstone.record for tombstone in store.history.tombstones.records.values() if tombstone.namespace == namespace
     )
-    holders: dict[str, Iterable[str]] = {
-        "schedules": (owner for owner, _ in store.schedules.records),
-        "locks": (owner for _, owner, _ in store.locks.primitives.records),
+    # These kinds have no index by namespace. Each generator runs only if the earlier ones have found nothing, so the
+    # tombstones of the recently `ended` tasks are decoded last.
+    namespaces_by_kind: dict[str, Iterable[str]] = {
+        "schedules": (its_namespace for its_namespace, _ in store.schedules.records),
+        "locks": (its_namespace for _, its_namespace, _ in store.locks.primitives.records),
         "barriers": (generation.namespace for generation in store.barriers.generations.records.values()),
         "votes": (vote.namespace for vote in store.barriers.votes.records.values()),
         "conflicts": (conflict.namespace for conflict in store.reconciliation.conflicts.records.values()),
         "pauses": (name.partition("/")[0] for name in pauses),
         "tasks": (task.namespace for task in ended if task is not None and is_retained(store, footprint_of(task))),
     }
-    return next((kind for kind, namespaces in holders.items() if namespace in namespaces), "")
+    return next((kind for kind, namespaces in namespaces_by_kind.items() if namespace in namespaces), "")
 
 
 def transfer(store: Store, command: TransferNamespace) -> None:

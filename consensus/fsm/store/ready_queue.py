@@ -272,6 +272,7 @@ class ReadyQueue:
             del queue.by_handler[task_class.handler]
         if not queue.by_handler:
             del parent.queues[queue.name]
+        # A scheduler without ready tasks can still hold virtual times, which fair sharing needs when tasks return.
         if not parent.queues and parent.scheduler.is_empty:
             del self._namespaces[parent.name]
 
@@ -330,7 +331,8 @@ class ReadyQueue:
     def queued_with(self, task: Task, *, only_workflows: bool = False) -> list[SortedInts]:
         """Return the `order_key`s of each scheduling class in the queue of a ready task.
 
-        With `only_workflows`, omit the classes of plain tasks. The `keys` of such a class are its `order_key`s.
+        A class of workflows and their children has them in `by_wait`. A class of plain tasks has no such index, and has
+        them in `keys`. With `only_workflows`, the plain classes are omitted.
         """
         classes = self._list_classes_with(task)
         workflows = [each.by_wait for each in classes if each.by_wait is not None]

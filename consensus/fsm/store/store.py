@@ -615,7 +615,7 @@ class Store(Tables):
         ready tasks. `known.running` is the quota, and 0 means that there is none.
         """
         known = self.namespaces.records.get(namespace)
-        # The 1 covers a release that has just taken the namespace below its quota.
+        # If an attempt has just stopped, the count is one below the quota that blocked the namespace, hence the `+ 1`.
         if known is not None and 0 < known.running <= self.attempts_in(namespace) + 1:
             self.changes.note_obstacle("namespace", namespace)
 

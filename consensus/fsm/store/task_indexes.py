@@ -65,11 +65,11 @@ class TaskGraph:
     def __init__(self, tasks: Mapping[TaskId, Task]) -> None:
         self._tasks = tasks
         self.dependents: dict[TaskId, array[int]] = {}
-        """The tasks that list it in `after`. An array takes less memory than a list, which matters in long chains."""
+        """The `seq` of the tasks that depend on each task. An array is smaller than a list, which helps long chains."""
         self.children: LargeGroups[TaskId, int] = LargeGroups()
-        """The tasks whose parent it is."""
+        """The `seq` of the unfinished tasks, by the ID of their parent."""
         self.descendants: LargeGroups[TaskId, int] = LargeGroups()
-        """The tasks whose root it is."""
+        """The `seq` of the unfinished tasks, by the ID of their root."""
 
     def adjust_lineage(self, lineage: Lineage, seq: int, change: int) -> None:
         self.children.adjust(lineage.parent, seq, change)
@@ -106,9 +106,9 @@ class HeldTasks:
         """The tasks that have a parent or a schedule, by the ID of their root. These may keep other work waiting."""
 
     def adjust(self, task: Task, change: int) -> None:
-        """Update both indexes for a task that enters (`change` is 1) or leaves (-1) its state, held or not.
+        """List a task that enters a held state (`change` is 1), and remove one that enters another or leaves (-1).
 
-        A `reason` of None makes `set_in_group` remove the task, which does nothing if the task is not listed.
+        `reason` is None for a removal. `set_in_group` then removes the task, or does nothing if it is not listed.
         """
         reason = task.reason if change > 0 and is_held(task) else None
         # A task that leaves its state is removed from `parked` whatever its current reason is.

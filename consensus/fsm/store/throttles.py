@@ -135,7 +135,7 @@ class ThrottleIndex:
             self._rebalance(key)
 
     def list_blocking_holders(self, key: ThrottleKey) -> Collection[TaskId]:
-        """List the holders of a throttle in any order, or none if it is below its concurrency limit."""
+        """List the holders of a throttle in any order if they fill its concurrency limit, `state.running`."""
         state = self._table.records.get(key)
         if state is None:
             return ()
@@ -148,7 +148,10 @@ class ThrottleIndex:
             self.suspects.add(node)
 
     def start(self, task: Task, elapsed: int) -> None:
-        """Record the start of an attempt for rate limiting, unless it continues a workflow."""
+        """Count the start of an attempt towards the rate limit of its throttle, if it has one.
+
+        A workflow counts only once. It then holds its throttle, so `queue_key_of` is None for its later attempts.
+        """
         key = queue_key_of(task)
         state = self._table.records.get(key) if key is not None else None
         if key is None or state is None or not state.starts:
@@ -268,7 +271,10 @@ def queue_key_of(task: Task) -> ThrottleKey | None:
 
 
 def _capacity(state: ThrottleState, queue: ThrottleQueue) -> int:
-    """Return how many of a throttle's ready tasks may start now. A limit of 0 means that there is none."""
+    """Return how many of a throttle's ready tasks may start now.
+
+    `state.running` is the concurrency limit, and `state.starts` is the rate limit. A value of 0 means no limit.
+    """
     capacity = min(MAX_ADMITTED, len(queue.waiting))
     if state.running:
         capacity = min(capacity, state.running - len(queue.holders))

@@ -52,7 +52,7 @@ def versions_of(info: PeerDescriptor, handler: str) -> tuple[str, ...]:
 def has_version(store: Store, session: PeerSession, task: Task) -> bool:
     """Return whether a peer has the required version. This does not check that the peer has the handler."""
     if not store.rollouts.records and task.id not in store.workflows.journals.records:
-        return True
+        return True  # Only a rollout or a workflow's journal can require a particular version.
     version = version_for(store, task, session.peer)
     return not version or version in versions_of(session.info, task.current_handler)
 

@@ -113,8 +113,8 @@ def cancel(store: Store, command: Cancel) -> None:
     task = transitions.live_task(store, command.task)
     if command.if_unstarted and task.started_attempts:
         raise Rejection("already_started", task=task.id, state=task.state)
-    # A workflow may have been started for signals that an earlier run left unread. A cancellation is not its fault, so
-    # those signals may start yet another run, unless the cancellation is forced.
+    # A workflow that was started for an earlier run's unread signals normally drops them if it reads none either. A
+    # cancelled one may have had no chance to read them, so it passes them on. A forced cancellation discards them.
     decide_inherited(store, task, "discard" if command.force else "pass_on")
     if command.force:
         endings.cancel(store, task, command.reason)
@@ -125,8 +125,8 @@ def cancel(store: Store, command: Cancel) -> None:
 def make_ready(store: Store, command: MakeReady) -> None:
     """Take a task out of the `held` state so that it can run.
 
-    This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold. The
-    children of a workflow that a deploy or a lost value has stopped continue with it.
+    This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold. If the
+    task is a workflow, its children that a deploy or a lost value has stalled are released too.
     """
     task = transitions.live_task(store, command.task)
     if not is_held(task):
@@ -168,8 +168,9 @@ def set_priority(store: Store, command: SetPriority) -> None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)
     record_event(store, task, "prioritized", str(command.priority))
-    # The dependencies inherit a higher priority at once. A lower one is recomputed at the end of the log entry. No task
-    # is new here, so the last argument is above every sequence number.
+    # The dependencies inherit a higher priority at once. The last argument is the first sequence number of a new
+    # submission, and there is none here, so it is above that of every task.
     propagate_urgency(store, [task], store.now.seq + 1)
+    # If the priority was lowered, the inherited priorities are recomputed at the end of the log entry.
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
     pass_priority_to_children(store, task)

@@ -34,6 +34,7 @@ def save(store: Store, command: SaveCheckpoint) -> Done:
 def validate(store: Store, checkpoint: Checkpoint) -> None:
     """Check a checkpoint's size and checksum without changing the state."""
     bounds = store.bounds
+    # The limit on one checkpoint includes the blobs that it refers to. The cluster's total counts only stored bytes.
     size = len(checkpoint.state)
     if (total := value_size(checkpoint.state)) > bounds.checkpoint_bytes:
         raise Rejection("checkpoint_too_large", field="state", size=total, limit=bounds.checkpoint_bytes)

@@ -95,7 +95,8 @@ def _check_stopped(store: Store, task: Task, choice: RetryFrom | None) -> None:
         # The new calls have other IDs, so they would not wait for the old ones.
         must_wait = abandoned is not None or task.id in store.stopping.records
     else:
-        # A child workflow may still compensate or clean up, after which it would need a choice.
+        # An abandoned child workflow may still compensate or clean up. Repeating it could then need the operator's
+        # choice (see `check_choice`), which cannot be known until it has ended.
         must_wait = abandoned is not None and not set(abandoned.children).isdisjoint(
             runtime.retry_outlook.repeated_workflows or ()
         )
@@ -108,7 +109,8 @@ def _check_superseded(store: Store, task: Task, command: RetryTask) -> None:
     key = unique_key_of(task)
     if key is None or task.options is None or not task.options.debounce_ms:
         return
-    # A newer task may be in the history, noted in this task, unfinished, or have ended since the proposer's search.
+    # A newer task can be known in four ways, in this order: from the history, as this task's recorded successor, as an
+    # unfinished task with the key, or as a task that has ended since the proposer searched the history.
     newest_seq = max(
         command.newest_seq,  # The proposer has found it in the history.
         (task.runtime or EMPTY_RUNTIME).successor_seq,
@@ -117,6 +119,7 @@ def _check_superseded(store: Store, task: Task, command: RetryTask) -> None:
     )
     if newest_seq > task.seq:
         raise Rejection("superseded_task", task=task.id)
+    # Finding no newer task is conclusive only if the proposer's search was recent enough.
     store.check_lookup(command.lookup_index)
 
 

@@ -150,8 +150,9 @@ def resume_schedule(store: Store, command: ResumeSchedule) -> None:
 def fire(store: Store, command: FireSchedule) -> None:
     """Start a schedule's due run and advance to the following one. Reject a duplicate or outdated command.
 
-    `due_ms` is the occurrence that the leader found due, or 0 if it only supplies a missing `next_ms`. `fires_ms` is
-    the occurrence that creates a task, which is a later one or 0 if occurrences were missed.
+    `due_ms` is the occurrence that the leader found due, and `fires_ms` is the one that gets a task. They are normally
+    equal. If occurrences were missed, for example in an outage, `fires_ms` can be a later one, or 0 for no task. Both
+    are 0 if the command only supplies the `next_ms` that the schedule lacks.
     """
     schedule = _existing(store, command)
     last_ms = max(command.due_ms, command.fires_ms)
@@ -162,7 +163,8 @@ def fire(store: Store, command: FireSchedule) -> None:
     if last_ms > store.scheduling_ms:
         raise Rejection("too_early", fires_ms=command.fires_ms, now_ms=store.scheduling_ms)
 
-    # After the clocks were set back, an occurrence that has already fired is due again.
+    # After the clocks were set back, an occurrence that has already fired is due again. It lies in `fired_spans`, so
+    # the schedule advances past it without a second task.
     if command.fires_ms and not fired_until_ms(schedule.fired_spans, command.fires_ms):
         occurrence = QueuedOccurrence(command.fires_ms, command.task, command.not_before_ms, command.priority_offset_ms)
         _apply_occurrence(store, schedule, occurrence, schedule.spec.overlap)
@@ -171,7 +173,8 @@ def fire(store: Store, command: FireSchedule) -> None:
     with store.schedules.edit(schedule):
         schedule.next_ms = command.next_ms
         schedule.problem = command.problem
-        if command.due_ms:  # Otherwise no occurrence was due, so none is recorded as done.
+        # Only a due occurrence also moves `starts_ms`, the time from which the leader searches for the next one.
+        if command.due_ms:
             _set_next(store, schedule, command.next_ms, last_ms)
     if command.missed:
         schedule.missed += command.missed
@@ -191,20 +194,21 @@ def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int
     """Set the next occurrence of a schedule, where 0 means that the leader has yet to compute it.
 
     This also sets `starts_ms`, the time after which the leader searches whenever it has to compute the next occurrence.
-    That is just before `next_ms` or, if that is 0, `last_ms`, the last occurrence that was handled. It is never later
-    than now.
+    It is just before `next_ms`, so that the search finds that occurrence again. If `next_ms` is 0, it is `last_ms`, the
+    last occurrence that was handled. It is never later than now, so without a `last_ms` the search starts from now.
     """
     schedule.next_ms = next_ms
     done_ms = next_ms - 1 if next_ms else last_ms
-    # `starts_ms` is a log timestamp. If the hosts' clocks were set back, those are ahead of the scheduling time by
-    # `setback_ms`.
+    # Convert the scheduling time `done_ms` to a log timestamp. The timestamps are ahead by `setback_ms`, which is 0
+    # unless the hosts' clocks were set back.
     schedule.starts_ms = min(store.wall_ms, done_ms + store.now.adjustments.setback_ms)
 
 
 def reset_next_occurrences(store: Store) -> None:
-    """Make the leader compute every next occurrence again, because the clocks were set back or have returned.
+    """Make the leader recompute the next occurrence of each unpaused schedule after a jump of the scheduling time.
 
-    The new generation rejects a `FireSchedule` that was computed with the old clock.
+    That time jumps when the hosts' clocks are set back, and when they are then set forward again. A `next_ms` of 0
+    asks the leader for a new value. The new generation rejects a `FireSchedule` that was computed before the jump.
     """
     for schedule in [schedule for schedule in store.schedules.records.values() if not schedule.paused]:
         with store.schedules.edit(schedule):
@@ -217,7 +221,7 @@ def trigger(store: Store, command: TriggerSchedule) -> Done:
     """Run a schedule now. The result is the ID of the new task, or "" if the run has to wait for an earlier one."""
     schedule = _existing(store, command)
     overlap = "allow" if command.forced else schedule.spec.overlap
-    # An occurrence would be skipped in these cases, but an operator gets the reason.
+    # `_apply_occurrence` would only skip the run in these three cases. A rejection tells the operator the reason.
     runs = unfinished_runs(store, schedule)
     if overlap == "skip" and runs:
         raise Rejection("overlaps", task=runs[0], schedule=schedule.full_name)
@@ -336,7 +340,7 @@ def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
 def release_queued(store: Store, schedule: ScheduleRecord) -> None:
     """Submit a scheduled run that was queued behind an earlier run, now that the earlier run has ended.
 
-    If the task is rejected, the run counts as skipped and the next queued run follows.
+    If the task is rejected, the run counts as skipped, and housekeeping calls this again for the next queued run.
     """
     with store.schedules.edit(schedule):
         occurrence, *schedule.waiting = schedule.waiting
@@ -491,6 +495,7 @@ class ScheduleQueries:
         """Return why a schedule is stalled or its last occurrence created no task, or "" if it is healthy."""
         if until_ms := self.repeats_until_ms(schedule):
             return coded("schedule.clock_set_back", until=format_rfc3339(until_ms))
+        # A stored problem takes precedence. Without one, check whether the task of a due occurrence would be rejected.
         rejection = None if schedule.problem else validate_next(self._store, schedule)
         return schedule.problem if rejection is None else rejection.message
 

@@ -289,7 +289,11 @@ def _first_with_key(
 def _first_with_unique_key(
     store: Store, request_keys: dict[UniqueKey, TaskId], task: NewTask, ending: TaskId
 ) -> TaskId | None:
-    """Return the latest task of the request or the cluster that has the unique key of `task`."""
+    """Return a task that was submitted before `task` with the same unique key, or None.
+
+    Of several such tasks, the result is the latest, so one from the same request (`request_keys`) takes precedence over
+    the cluster's unfinished tasks. The key of `ending`, whose result is committed with the request, counts as free.
+    """
     key = unique_key_of(task)
     return None if key is None else request_keys.get(key) or _holder_of(store, key, ending)
 
@@ -454,7 +458,10 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
 
 
 def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
-    """Point `$result` references at the original task instead of the duplicate. All IDs have the same length."""
+    """Return a task's arguments with each `$result` reference to a duplicate pointing at its original instead.
+
+    All IDs have the same length, so they can be replaced in the encoded arguments without decoding them.
+    """
     args = task.args
     for name in task.after:
         args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
@@ -467,7 +474,8 @@ def start_next_runs(store: Store) -> None:
     A workflow that ends without reading its signals passes them to a *next run*, whose task is created here.
     """
     while store.next_runs:
-        # `dropped_by` is the ID of the previous run if that was itself started for these signals, and otherwise empty.
+        # `dropped_by` is normally empty. It is the previous run's ID if that run has inherited these signals, has read
+        # none of them, and cannot be retried because it has not failed.
         run, types_digest, dropped_by = store.next_runs.pop(0)
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
         # A holder of the unique key that could read the signals would have received them. Any holder that is left is
@@ -477,8 +485,8 @@ def start_next_runs(store: Store) -> None:
             plan.new[run.id] = replace(run, run_after_failure=True)
             plan.after[run.id] = (holder,)
         apply_submission(store, plan)
-        # The previous run has read none of these signals either. This one fails at once, so that runs do not follow
-        # each other forever, and a manual retry can still read the signals.
+        # Running the workflow again could leave the signals unread forever, in one run after another. The new run fails
+        # at once instead, so that a manual retry can still read them.
         if dropped_by:
             error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
             endings.fail(store, store.tasks.records[run.id], error, "")

@@ -72,6 +72,7 @@ def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
     if not task.timeout_ms:
         return
     due_ms = min(store.now.elapsed + max(task.timeout_ms, step_timeout_ms) + store.bounds.attempt_grace_ms, MAX_MS)
+    # A small difference is ignored, so that frequent writes do not each change the task and its timer.
     if abs(due_ms - task.due_ms) >= TIMEOUT_PRECISION_MS:
         store.tasks.touch(task.id)
         store.timers.adjust(task, -1)

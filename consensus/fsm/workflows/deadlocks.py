@@ -160,9 +160,10 @@ def _list_tasks(store: Store, knot: Collection[WaitNode]) -> list[Task]:
 
 
 def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
-    """Return when a deploy last changed the throttle of a handler in a knot, or of one that declares one of its keys.
+    """Return the sequence number of the last task submitted before a deploy changed one of a knot's throttles, or 0.
 
-    A task whose sequence number is no higher than the result was submitted before that deploy.
+    This covers the handlers of the knot's tasks, and any other handler that declares the key of a throttle in the knot.
+    A throttle's node is the tuple (namespace, key).
     """
     keys = {node[1] for node in knot if isinstance(node, tuple)}
     names = {task.current_handler for task in _list_tasks(store, knot)}

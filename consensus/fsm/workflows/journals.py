@@ -33,7 +33,7 @@ def open_journal(store: Store, task: Task) -> WorkflowRecord:
     """Return the record of an unfinished task for changing it. Begin a journal if the task has no open one."""
     record = find_open(store, task.id)
     if record is None:
-        # A closed journal is left if the task has failed and was then given a result from a minority partition.
+        # Delete any closed journal. One remains if the task has failed and then got a result from a minority partition.
         store.workflows.drop_journal(task.id)
         caller = find_caller(store, task)
         record = WorkflowRecord(task.id, depth=1 if caller is None else caller.depth + 1)

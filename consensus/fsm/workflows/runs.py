@@ -374,7 +374,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     store.replace_arguments(task, outcome.args)
     task.has_recorded_arguments = True
     task.state = State.READY
-    # Without its rank, a workflow that restarts forever does not keep its place ahead of all later ones.
+    # Clear the start rank, or a workflow that restarts forever would stay ahead of all later workflows in the queue.
     runtime = runtime_of(task)
     runtime.position = replace(runtime.position, start_rank=0)
     transitions.end_attempt(store, task, "restarted", "")
@@ -417,7 +417,7 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     a retry that has not run yet. The caller must then end the task itself.
     """
     record = journals.find_open(store, task.id)
-    # A restart clears the version, although the workflow has started.
+    # A workflow has started if it has a pinned `version`, or if it has restarted, which clears the version.
     if record is None or not (record.version or record.restarts) or task.runtime is None:
         return False
     if record.cancellation is not None:

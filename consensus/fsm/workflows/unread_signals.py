@@ -218,49 +218,52 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
         runtime.summary = replace(runtime.summary, dropped_signals=0)
         return None
 
-    found = read_signals(store, record)
-    _note_progress(record, found)
-    receiver = find_receiver(store, task, task.id)
-    is_discarding = record.inherited_fate == "discard"
+    in_journal = read_signals(store, record)
+    _note_progress(record, in_journal)
+    existing_run = find_receiver(store, task, task.id)
+    is_force_cancelled = record.inherited_fate == "discard"
     # Inherited signals are dropped to prevent an endless chain of new runs. Giving them to a workflow that already
-    # exists starts no run, so "drop" applies only if there is no receiver.
-    drops_inherited = is_discarding or (record.inherited_fate == "drop" and receiver is None)
+    # exists starts no run, so "drop" applies only if there is no `existing_run`.
+    drops_inherited = is_force_cancelled or (record.inherited_fate == "drop" and existing_run is None)
     # The inherited signals are those with a backlog number up to `inherited_until`. A limit of 0 drops none.
     dropped_until = record.inherited_until if drops_inherited else 0
     record.inherited_fate = "pass_on"  # After a manual retry, the dropped signals get another chance.
     if record.backlog_signals:
+        # The signals that stay with this run move from the backlog to the journal. `in_journal` lacks them, so the
+        # journal is read again.
         _keep_in_journal(store, record, dropped_until)
-        found = read_signals(store, record)
+        in_journal = read_signals(store, record)
 
-    passed, refused, dropped = _sort_unread(found, dropped_until)
-    # Only a failed run can be retried. If this one has not failed, a next run takes the dropped signals and fails.
-    next_must_fail = bool(dropped) and not is_discarding and state is not State.FAILED
+    passed, refused, dropped = _sort_unread(in_journal, dropped_until)
+    # Dropped signals wait for a manual retry, and only a failed run can be retried. If this run has not failed, a next
+    # run therefore takes them and fails at once.
+    next_must_fail = bool(dropped) and not is_force_cancelled and state is not State.FAILED
     if next_must_fail:
         passed = dropped | passed
     else:
         runtime.summary = replace(runtime.summary, dropped_signals=len(dropped))
-    if _has_noticed_any(found, [*passed, *refused]):
+    if _has_noticed_any(in_journal, [*passed, *refused]):
         # A replay without a noticed signal could take another branch, so a retry can only start again.
         runtime.note_obstacle("signal_withdrawn")
-    for signal in found.read.values():
+    for signal in in_journal.read.values():
         updates.settle(store, signal.update, "unanswered", str(state))
     for signal in refused.values():
         updates.settle(store, signal.update, "unread", str(state))
     # The backlog now collects everything that the next run receives, in the order of arrival.
     for position, signal in passed.items():
-        backlogs.add(store, record, found.entries[position].at_ms, signal)
+        backlogs.add(store, record, in_journal.entries[position].at_ms, signal)
 
-    for_next_run = None
-    if record.backlog_signals:
-        if receiver is None:
+    to_deliver = None
+    if record.backlog_signals:  # There is something to pass on.
+        if existing_run is None:
             next_run = _create_next_run(store, task, record, dropped_until if next_must_fail else None)
         else:
-            next_run = journals.open_journal(store, store.tasks.records[receiver])
+            next_run = journals.open_journal(store, store.tasks.records[existing_run])
         runtime.summary = replace(runtime.summary, next_run=next_run.task)
-        for_next_run = _pass_backlog(store, record, next_run)
-        _withdraw(store, record, found, SignalsWithdrawn(tuple(passed), next_run.task))
-    _withdraw(store, record, found, SignalsWithdrawn(tuple(refused)))
-    return for_next_run
+        to_deliver = _pass_backlog(store, record, next_run)
+        _withdraw(store, record, in_journal, SignalsWithdrawn(tuple(passed), next_run.task))
+    _withdraw(store, record, in_journal, SignalsWithdrawn(tuple(refused)))
+    return to_deliver
 
 
 def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:

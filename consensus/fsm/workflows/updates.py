@@ -38,6 +38,7 @@ def find_pending_start(store: Store, namespace: str, key: str) -> KeyUse | None:
 
 def find_at(store: Store, record: WorkflowRecord, position: int) -> UpdateRecord | None:
     """Return the update at a position of a journal, if it is pending and that workflow still has it."""
+    # A limit of one byte reads a single chunk. The first entry of the result is the one at `position`.
     entries = read(store, record, position, 1)
     signal = entries[0].event if entries else None
     update = store.workflows.updates.records.get(signal.update) if isinstance(signal, Signalled) else None

@@ -212,7 +212,11 @@ def _replace_read_only_connections(error: ExceptionContext) -> None:
 
 
 def _watch_sessions() -> None:
-    """Add the listeners once. A test mode must not, because it runs attempts while SQLAlchemy iterates over them."""
+    """Add this module's event listeners to SQLAlchemy, once for the process.
+
+    Do not call this in a test mode. An attempt may then run inside a listener of the caller's commit, and adding a
+    listener would change a collection over which SQLAlchemy is iterating.
+    """
     if _is_watching.is_set():
         return
     with LAZY_IMPORT_LOCK:

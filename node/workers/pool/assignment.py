@@ -93,9 +93,12 @@ def select_for_namespace(job: WorkerJob, serving: list[Worker]) -> list[Worker]:
 
 
 def select_for_mixed_namespaces(serving: list[Worker]) -> list[Worker]:
-    """Return the workers for an attempt that none suits, when no other can be started.
+    """Return the workers in which an attempt may run although that puts an async handler beside another namespace.
 
-    A worker that is reserved for one namespace is used only if all are, and then always the same one.
+    The pool uses this if `select_for_namespace` finds no worker and no further worker can be started. Mixing has a
+    cost: task logs then omit the lines of the asyncio tasks that handlers start. A *reserved* worker has run async
+    handlers and has seen only one namespace, so the other workers are preferred. If all workers are reserved, only the
+    newest is returned, so that the others keep their namespaces apart.
     """
     return [worker for worker in serving if not worker.affinity.is_reserved] or serving[-1:]
 
@@ -154,13 +157,13 @@ def choose_isolated(job: WorkerJob, serving: list[Worker], *, can_start_worker: 
     An async handler prefers a worker that has seen no other namespace, as it does among the shared workers.
 
     `serving` has the isolated workers. Unless one is idle and suitable, the attempt waits for a new worker, so that
-    each namespace gets its own. That ends when `NAMESPACE_WORKERS` workers are idle or no other can be started, and the
-    attempt then takes the newest idle one.
+    each namespace gets its own. If `NAMESPACE_WORKERS` workers are already idle or no further worker can be started,
+    the attempt takes the newest idle one instead.
     """
     idle = [worker for worker in serving if not worker.jobs and not worker.stopping]
     for worker in idle:
         if not job.is_async or worker.affinity.suits(job):
             return worker
-    # Any idle worker has seen another namespace. One is used anyway if enough are idle or no other can be started.
+    # The handler is async and every idle worker has seen another namespace, or no worker is idle.
     should_start_worker = can_start_worker and len(idle) < NAMESPACE_WORKERS
     return idle[-1] if idle and not should_start_worker else None

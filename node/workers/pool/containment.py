@@ -197,17 +197,22 @@ def _credit_loop_delay(worker: Worker, now: float, elapsed_s: float) -> None:
     # The cause of a stall gets no credit. If no asyncio task is on the loop, any executing thread may be the cause.
     possible_causes = find_jobs(worker, watch.activities if watch.on_loop is None else [watch.on_loop])
     for job in worker.running_jobs:
-        # A synchronous handler that is not executing has returned a coroutine, which needs the loop too.
+        # `seen_in_sync_call_at` equals `now` if this check has found the handler executing on a thread. A synchronous
+        # handler that is not executing has returned a coroutine, which needs the loop too.
         needs_loop = job.is_async or job.is_workflow or job.seen_in_sync_call_at < now
         if needs_loop and job not in possible_causes:
             job.delayed_s += min(delay_s, now - job.started_at)
 
 
 def _credit_gil_delay(worker: Worker, holders: Collection[WorkerJob], now: float) -> None:
-    """Count the whole hold of the GIL as a delay of every attempt, except one that is known to be the only holder.
+    """Count a hold of the GIL in the `delayed_s` of the attempts that it has blocked, which postpones their timeouts.
 
-    The length of the hold is a total that grows with each check, so it is a lower bound for `delayed_s` and is not
-    added to it. An attempt that started during the hold is credited only with the time since its start.
+    `holders` are the attempts that may hold the GIL. An attempt gets no credit if it has caused the hold itself, which
+    is known only if it is the sole holder or is alone in its worker. If there are several holders, all get credit.
+
+    `threads_silent_s` is the length of the whole hold so far, and every check passes here. It is therefore not added:
+    checks after 1 s and 2 s give a delay of 2 s, and not 3 s. An attempt that started during the hold is credited only
+    with the time since its start.
     """
     for job in worker.running_jobs:
         is_only_holder = list(holders) == [job]

@@ -223,7 +223,8 @@ class WorkerPool:
         if (job := self._jobs.get((task, fence))) is None:
             return
         if not job.started_at:
-            # The attempt may still move to another worker, so it carries the page. That worker reads earlier entries.
+            # The attempt may still move to another worker, so the page is also stored in the attempt itself. It
+            # replaces the previous page, and the worker requests the entries that it then lacks.
             job.attempt = msgspec.structs.replace(job.attempt, journal=page)
         if job.worker is not None:
             job.worker.send(JournalNews(job.slot, page))
@@ -299,11 +300,12 @@ class WorkerPool:
         return slots if traits.isolated else slots + self._count_prefetch(self._find_estimate(handler))
 
     def short_slots_for(self, handler: str) -> int:
-        """Return how many attempts of a handler are so little work that this peer should not spread them.
+        """Return how many attempts of a handler are so little work that this peer should not pass them to other peers.
 
         A peer that receives such tasks from a client runs them itself. The answer is 0 while the attempt that has gone
         longest without progress exceeds its estimate, because a handler that used to be short may now be slow.
         """
+        # `_jobs` is in the order in which `progress_at` was set.
         if (oldest := next(iter(self._jobs.values()), None)) is not None:
             elapsed_ms = (time.monotonic() - oldest.progress_at) * 1000
             if self._find_estimate(oldest.attempt.handler).is_overdue(elapsed_ms):
@@ -475,7 +477,7 @@ class WorkerPool:
 
     def _assign(self, job: WorkerJob, worker: Worker, mode: StartMode) -> None:
         if mode is StartMode.THREAD:
-            worker.thread_limit += 1
+            worker.thread_limit += 1  # The worker gets one of the peer's free threads together with the attempt.
         if job.is_workflow:
             self.workflows.on_assigned(job, worker)
         worker.assign(job)
@@ -558,7 +560,7 @@ class WorkerPool:
         job = worker.release_slot(message.slot)
         if job is None:
             return  # The pool has taken the attempt back, or has already reported it.
-        self._handlers_awaiting_worker.discard(job.attempt.handler)  # The next attempt can take this one's place.
+        self._handlers_awaiting_worker.discard(job.attempt.handler)  # A worker for this handler has room again.
         if message.workflow is not None:
             self.workflows.on_finished(job, worker, message.workflow)
         if message.ran_ms:
@@ -656,7 +658,7 @@ class WorkerPool:
     def _find_requesting_job(self, worker: Worker, task: TaskId, fence: int) -> WorkerJob | None:
         """Return the attempt that a request names, or None if the worker may not act for it."""
         job = self._jobs.get((task, fence))
-        if job is None and fence:
+        if job is None and fence:  # The fence of an offline attempt is 0.
             # A stopping attempt may still release its locks. The cluster rejects its other writes.
             job = next((each for each in worker.stopping.values() if each.key == (task, fence)), None)
         if job is None:
@@ -849,7 +851,7 @@ class WorkerPool:
                 self.activity_listener()  # The pool was idle until now.
             self._check_interval_s = BUSY_CHECK_S if self._jobs else RECOVERY_CHECK_S
             delay_s = self._check_interval_s
-        self.clock.tick(delay_s)
+        self.clock.tick(delay_s)  # If the next check is much later than this, the clock counts the excess as a pause.
         self._check_timer = self._loop.call_later(delay_s, self._check)
 
     def _check(self) -> None:
@@ -940,6 +942,7 @@ class WorkerPool:
             # The stall is over, so the attempt itself may hang. It must eventually be alone, and time out.
             job.next_group_size = worker.bisected_group_size
         self._cancel(job, "timeout")
+        # This is true if the current check has found the attempt inside a synchronous handler or step.
         is_executing = job.seen_in_sync_call_at >= self._checked_at
         if is_still_delayed and not worker.is_process and not is_executing:
             # A neighbour blocks the event loop of an in-process worker, which cannot be killed. The attempt is
@@ -953,9 +956,11 @@ class WorkerPool:
         One check asks the worker for a dump of its stacks, and a later one reads the attempt's stack from it.
         """
         thread_beat_at = worker.state.thread_beat_at
-        if thread_beat_at <= now - STACK_WAIT_S and worker.dumped_at < thread_beat_at:  # One dump per hold is enough.
+        # The last heartbeat of the worker's threads marks the start of the hold. A dump that is newer than that
+        # heartbeat belongs to the same hold, and serves every attempt in the worker.
+        if thread_beat_at <= now - STACK_WAIT_S and worker.dumped_at < thread_beat_at:
             worker.dump_stacks(now)
-        if now - worker.dumped_at >= BUSY_CHECK_S:
+        if now - worker.dumped_at >= BUSY_CHECK_S:  # The worker has had time to write the dump.
             threads = [activity.thread for activity in worker.state.activities() if activity.slot == job.slot]
             job.stack = join_stack(worker.state.dumped_frames(threads[0]) if threads else [])
             self._report_stopping(worker, job)

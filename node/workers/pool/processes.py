@@ -66,7 +66,10 @@ Launcher = Callable[[int, int], Reaper]
 
 def spawn_interpreter(socket_fd: int, memory_fd: int) -> Reaper:
     """Start a new interpreter. Unlike a fork of the peer, it shares no locks, sockets or signal handlers with it."""
+    # `-P` keeps the current directory out of `sys.path`, where a file could shadow a module that the worker imports.
     worker = [sys.executable, "-P", "-m", "quorate.node.workers.process.child", str(socket_fd), str(memory_fd)]
+    # The direct child is the reaper, which starts the worker and kills its descendants when the worker or peer exits.
+    # It needs only the standard library, so `-I -S` makes it skip the environment's settings and the site packages.
     return subprocess.Popen(
         [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker],
         stdin=subprocess.DEVNULL,
@@ -239,9 +242,13 @@ class ForkedReaper:
         return self.exit_code
 
     def send_signal(self, signum: int, /) -> None:
+        """Signal the reaper, or keep the signal until the server has reported the fork.
+
+        The signal is dropped if the server has collected the process or may be doing so, because its ID may be reused.
+        """
         if not self.pid:
             self._pending_signals.add(signum)
-        elif self.exit_code is None and not self.is_collect_pending:  # The ID of a collected process may be reused.
+        elif self.exit_code is None and not self.is_collect_pending:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.pid, signum)
 

@@ -392,7 +392,7 @@ class WorkerSupervisor:
         busiest = max(serving, key=lambda worker: (worker.cpu.is_saturated, len(worker.jobs)), default=None)
         if busiest is None or not busiest.jobs:
             return serving
-        typical_job = next(iter(busiest.jobs.values()))
+        typical_job = next(iter(busiest.jobs.values()))  # One attempt stands for the namespace of the worker's load.
         return [worker for worker in serving if worker is busiest or worker.affinity.suits(typical_job)]
 
     def _count_starting(self, *, isolated: bool) -> int:
@@ -518,7 +518,8 @@ class WorkerSupervisor:
         if not last.is_process or not last.has_idled(now) or self._needs_shared_worker():
             return False
         if self._keeps_isolated_ready:
-            return not last.assigned_count  # All tasks so far were isolated, so a shared worker only uses memory.
+            # If this worker has never had an attempt, the peer's tasks are isolated ones, and it only uses memory.
+            return not last.assigned_count
         return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
@@ -550,11 +551,12 @@ class WorkerSupervisor:
         if self._is_unresponsive(worker):
             self.kill(worker, f"it did not respond for {worker.heartbeat.silent_s:.0f} s")
         elif worker.retired and not (worker.jobs or worker.stopping or worker.has_innocent_attempts):
-            # `Containment` kills a worker with innocent attempts instead, because other workers are repeating them.
+            # If an evacuation has taken innocent attempts from the worker, `Containment` kills it instead. An orderly
+            # stop would run their cleanup while other workers repeat them.
             worker.stop(self._clock.now() + STOP_TIMEOUT_S)
 
     def _check_stuck(self, worker: Worker) -> None:
-        """Drain a worker that has a stuck handler, and kill it when it has nothing else."""
+        """Drain a worker that has a stuck handler, and kill it once all of its remaining attempts are stuck."""
         if stuck := self._list_stuck(worker):
             reason = f"the handler of task {stuck[0].attempt.task} did not stop"
             self.drain(worker, reason)
@@ -689,7 +691,9 @@ class WorkerSupervisor:
     def _adopt_manifest(self, worker: Worker, manifest: HandlerManifest) -> None:
         """If a new worker has imported other handlers, advertise them and replace the workers with the old code."""
         if worker.isolated and self._load_local is not None:
-            return  # This worker has only the handlers that cannot run in the application's process.
+            # In an embedded peer, this worker has only the handlers that cannot run in the application's process, so
+            # its manifest is incomplete.
+            return
         if manifest != self.manifest:
             for other in self.workers:
                 if other.ready and other is not worker:
@@ -718,8 +722,8 @@ class WorkerSupervisor:
         """Count and log an exit as a failed start or as a crash.
 
         A worker that dies before it is ready has failed to start. One that dies later has crashed, and is replaced at
-        once. The exception is a worker that dies before its first attempt while `delay_s` shows that an earlier one has
-        also failed to start or died unused.
+        once. The exception is a worker that dies before its first attempt, if an earlier one has also failed to start
+        or died unused. The backoff's `delay_s` is above 0 in that case.
         """
         was_used = worker.assigned_count > 0
         # Workers that keep dying before their first attempt count as failed starts, so that the restarts slow down.

@@ -86,7 +86,7 @@ class WorkerJob:
     """The `Attempt.group_size` with which the task is requeued if the attempt is lost, or 0 if it is not suspected."""
 
     def is_due(self, now: float, extension_s: float) -> bool:
-        """Return whether the attempt has run for its timeout and `extension_s`. A workflow's writes restart it.
+        """Return whether the attempt has exceeded its timeout by at least `extension_s`.
 
         For a workflow, the timeout limits the time since its latest journal write, and not the whole attempt.
         """
@@ -145,7 +145,11 @@ class NamespaceAffinity:
         return self._namespace in ("", job.attempt.namespace) or not (job.is_async or self.is_reserved)
 
     def add(self, job: WorkerJob) -> None:
-        """Record an attempt that the worker has received. A second namespace ends the reservation for good."""
+        """Record an attempt that the worker has received.
+
+        An async attempt reserves the worker for its namespace, if that is the only one so far. Once the worker has seen
+        a second namespace, `_namespace` is None and the worker is never reserved again.
+        """
         if self._namespace in ("", job.attempt.namespace):
             self._namespace = job.attempt.namespace
             self.is_reserved |= job.is_async

@@ -107,7 +107,10 @@ class ActiveAttempts:
             self._peer.send(AttemptFinished(message.slot, Failed(problem, retry_override="fail")), batch=batch)
 
     def announce_interruption(self, active: ActiveAttempt) -> None:
-        """Tell the peer, once, that an attempt is about to be interrupted or is stuck, and drain a worker process."""
+        """Tell the peer, once, that an attempt is about to be interrupted or is stuck.
+
+        A worker with its own process then drains, which means that it starts no more attempts and is replaced.
+        """
         if not active.channel.is_interruption_announced and active in self:
             active.channel.is_interruption_announced = True
             self._peer.send(AttemptInterrupted(active.slot), batch=True)
@@ -133,10 +136,14 @@ class ActiveAttempts:
         return activity_id
 
     def enter_body(self, active: ActiveAttempt) -> int:
-        """Like `enter_call`, for the function of a workflow."""
+        """Record that the calling thread runs the function of a workflow.
+
+        Return the ID to pass to `leave`, or `ABANDONED` if the peer has requeued the attempt and the code must not run.
+        """
         channel = active.channel
         activity_id = self._state.enter(channel.slot, ActivityKind.BODY)
-        # While a synchronous step runs, an interruption must find the step's greenlet and not the function's.
+        # `channel.thread` is set while a synchronous step runs. An interruption must then find the step's greenlet and
+        # not the function's. `NO_SLOT` means that the attempt has ended.
         if self._gevent is not None and channel.thread is None and channel.slot != NO_SLOT:
             channel.greenlet = self._gevent.getcurrent()
         return activity_id

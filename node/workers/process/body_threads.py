@@ -59,9 +59,10 @@ class BodyThreads:
         return bool(self._queue)
 
     def put(self, turn: TurnFunction) -> None:
+        """Queue a turn, and make sure that a thread will take it."""
         with self._lock:
             self._queue.append(turn)
-            if self._latest_turn is None:  # A thread may still be standing by for a turn that has ended since.
+            if self._latest_turn is None:  # The standby may still be waiting on an ended turn, and can start this one.
                 self._standby.notify()
         self.ensure_standby()
 
@@ -139,7 +140,11 @@ class BodyThreads:
                 self._idle_count -= 1
 
     def _stand_by(self) -> bool:
-        """Wait until the latest turn has blocked or is overdue. Return False if the queue has been emptied instead."""
+        """Wait until the latest turn has blocked or is overdue. Return False if the queue has been emptied instead.
+
+        The time that a turn gets grows with the square of the number of running turns. Hundreds of long replays would
+        otherwise get a thread each, and the worker's heartbeat would wait behind all of them for the GIL.
+        """
         self._has_standby = True
         while self._queue and self._latest_turn:
             overdue_at = self._latest_turn.started_at + PATIENCE_S * len(self._running) ** 2

@@ -82,7 +82,7 @@ class AttemptChannel:
         self._peer = peer
         self._clock = clock
         self._settings = settings
-        if len(_seen_namespaces) < 2:
+        if len(_seen_namespaces) < 2:  # `is_attributable` only needs to know whether there has been more than one.
             _seen_namespaces.add(attempt.namespace)
 
     # --- Requests ---

@@ -82,7 +82,8 @@ class PeerConnection:
 
     def read_init(self) -> InitWorker:
         """Greet the peer and read its first message. It sends no other message until the worker is ready."""
-        # The build is computed after all other imports, so that it shows an installation that has overlapped them.
+        # `BUILD` identifies the installed code, and is computed on import. That comes after all other imports, so that
+        # the peer also notices an upgrade that was installed while they ran.
         from quorate.node.system.build import BUILD
 
         self._frames.append(GREETING_PREFIX + BUILD.encode() + b"\n")
@@ -218,7 +219,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
 def _prepare_process() -> None:
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # The process must not outlive its reaper.
     gc.freeze()  # Later collections need not visit Quorate's own modules.
-    gc.enable()
+    gc.enable()  # The top of this module has disabled the collector for the imports.
     open_closed_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)  # Buffered lines would be lost if the worker is killed.
@@ -229,6 +230,7 @@ def _prepare_imports(init: InitWorker) -> None:
     """Give the application's modules the peer's import path, no command-line arguments and a default client."""
     sys.path[:] = init.import_path
     del sys.argv[1:]
+    # The default client finds the worker's peer in this list. None means that the peer has no loop in this process.
     EMBEDDED_PEERS.append(EmbeddedPeer(None, init.settings.endpoints, init.settings.ca))
     if import_log := os.environ.pop(IMPORT_LOG_VARIABLE, None):
         ImportLog(Path(import_log)).start_recording()

@@ -67,7 +67,11 @@ def serve_forks(peer: socket.socket) -> tuple[int, int]:
 
 
 def _read_requests(peer: socket.socket) -> Iterator[tuple[ToForkServer, list[int]]]:
-    """Yield each request with the descriptors of the same read. The kernel ends a read after each `ForkWorker`."""
+    """Yield each request of the peer with the file descriptors that arrived in the same read.
+
+    Only a `ForkWorker` has descriptors: the new worker's socket and its memory file. The kernel ends a read after a
+    message with descriptors, so one read never has those of two workers. Other requests must ignore the list.
+    """
     reader = FrameReader[ToForkServer](msgspec.msgpack.Decoder(ToForkServer))
     while True:
         data, descriptors, _, _ = socket.recv_fds(peer, READ_BYTES, 2)
@@ -113,9 +117,11 @@ def _become_reaper(server: int) -> None:
 
 
 def _exit_worker() -> None:
-    """End a worker before the exit handlers that the imports have registered, which run last.
+    """End a forked worker without running the `atexit` handlers that it has inherited from the fork server.
 
-    They belong to the server. One that removes a temporary directory would take it away from all other workers.
+    `atexit` runs handlers in reverse order of registration, so this one follows the worker's own and precedes the
+    inherited ones. An inherited handler that removes a temporary directory would take it away from all other workers.
+    The cleanup that each worker does need is in `EXIT_FUNCTIONS`.
     """
     for module, function in EXIT_FUNCTIONS.items():
         with contextlib.suppress(Exception):

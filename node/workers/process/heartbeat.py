@@ -25,7 +25,11 @@ class Heartbeat:
         return time.monotonic() - self._pending_since > BLOCKED_LOOP_S
 
     def beat(self, *, through_loop: bool) -> None:
-        """Show that the worker is alive. With `through_loop`, the main heartbeat waits for the event loop."""
+        """Update the two heartbeats from which the peer sees that the worker is alive.
+
+        The thread heartbeat is always written at once. With `through_loop`, a callback on the event loop writes the
+        main one, which therefore stops if the loop is blocked. At most one such callback is pending.
+        """
         self._state.beat_from_thread()
         if not through_loop:
             self._state.beat()

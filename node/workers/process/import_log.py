@@ -46,8 +46,8 @@ class ImportLog:
         self._record(os.path.join(each, name.rpartition(".")[2]) for each in (sys.path if path is None else path))
 
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
-        # These events cover files that are loaded by path, through a symbolic link or by another package's finder.
         """Record the files that `find_spec` misses. Python calls this audit hook for every audited operation."""
+        # These events cover files that are loaded by path, through a symbolic link or by another package's finder.
         if event in ("compile", "exec"):
             file = arguments[1] if event == "compile" else getattr(arguments[0], "co_filename", None)
             if isinstance(file, str) and file.endswith(".py"):

@@ -156,6 +156,7 @@ class Monitor:
     def _sleep(self, lease_remaining_s: float) -> None:
         """Wait until the next round is due, the lease expires or the monitor is woken."""
         interval_s = self._choose_interval_s()
+        # If the next tick comes much later than this interval, the clock counts the delay as a pause of the host.
         self.clock.tick(interval_s)
         if not self._is_stopped:
             self.wake.wait(lease_remaining_s if 0 < lease_remaining_s < interval_s else interval_s)

@@ -47,7 +47,7 @@ def main(peer: int, command: list[str]) -> int:
         command,
         os.environ,
         setpgroup=os.getpgrp() if adopts else 0,  # Without adoption, the worker's own group is killed instead.
-        setsigmask=STOP_SIGNALS,
+        setsigmask=STOP_SIGNALS,  # The worker unblocks them when it has installed its signal handlers.
         setsigdef=signal.valid_signals(),
     )
     return supervise(worker, peer, adopts=adopts)
@@ -93,6 +93,7 @@ def _kill_descendants() -> None:
 
 
 def _kill(pid: int) -> bool:
+    """Send SIGKILL to a process, or to a process group if `pid` is negative. Return whether the signal was sent."""
     try:
         os.kill(pid, signal.SIGKILL)
     except OSError:
@@ -101,6 +102,7 @@ def _kill(pid: int) -> bool:
 
 
 def _list_children() -> list[int]:
+    """Return the IDs of this process's children. `waitpid` serves only as a quick test of whether there are any."""
     try:
         os.waitpid(-1, os.WNOHANG)
     except ChildProcessError:

@@ -183,11 +183,15 @@ class StepWatch:
         self._check_stuck(watched, now)
 
     def _check_stuck(self, watched: _Watched, now: float) -> None:
-        """Drain the worker if a step still runs `CLEANUP_S` after its timeout or after the end of its function."""
+        """Mark a step as stuck if it still runs `CLEANUP_S` after its timeout or after the end of its function.
+
+        The step's stack is then logged once, and `announce_interruption` tells the peer and drains the worker.
+        """
         step = watched.step
         has_timed_out = step.timeout is not None
         # A step that was only cancelled is not stuck yet, because its cleanup may use the rest of its timeout.
         if has_timed_out or watched.outcome is not None:
+            # Each check gets here again, and must not postpone the deadline.
             watched.stuck_deadline = min(watched.stuck_deadline, now + CLEANUP_S)
         if now >= watched.stuck_deadline and not step.is_stuck:
             step.is_stuck = True

@@ -132,7 +132,11 @@ class AttemptStopper:
             channel.interruption.try_child_task(self.loop.thread)
 
     def on_interrupt_signal(self, frame: FrameType | None) -> None:
-        """Raise `Interrupted` on the main thread of an isolated worker, if it is due."""
+        """Handle SIGURG in an isolated worker, by raising `Interrupted` in the handler or step on its main thread.
+
+        The signal does not say whom it is for, so each pending interruption is tried. `raise_in` does nothing unless
+        `frame` is in the code of that interruption's own handler or step.
+        """
         for active in self.attempts.snapshot():
             for interruption in (active.channel.interruption, *active.channel.step_interruptions.copy().values()):
                 if interruption is not None and not self.peer.is_in_forked_child:

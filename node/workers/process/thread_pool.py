@@ -91,7 +91,11 @@ class ThreadPool:
             self._threads -= 1
 
     def _select_queue(self) -> LocalQueue[Job] | None:
-        """Return the queue whose first job may start now, if any."""
+        """Return the queue whose first job may start now, if any.
+
+        Ordinary jobs and *extra* jobs, which are the steps of async workflows, each have a limit. Together they stay
+        within the larger limit. If both kinds may start, the kind with fewer running jobs goes first.
+        """
         ordinary = self._running[self._queue]
         extra = self._running[self._extra_queue]
         if ordinary + extra >= max(self._limit, self._extra_limit):

@@ -155,6 +155,7 @@ class WorkflowHosts:
             self._thread_refused_at = None
             self.threads.limit_idle(0 if self.is_closed else MAX_IDLE_THREADS)
         if self._is_collection_due(now, is_idle=is_idle):
+            # The infinite end time keeps a second collection from becoming due until this one has finished.
             self._last_collection = _Collection(ended_at=math.inf, duration_s=0.0)
             self.threads.put(self._collect_garbage)  # The application's finalizers may block.
 
@@ -164,6 +165,7 @@ class WorkflowHosts:
         for host in self.unwinding.copy():
             if host.execution.thread is None:
                 continue  # It is still queued for a thread, and that wait does not count against the limit.
+            # The initial value is infinite, so only the first check that finds the function running sets it.
             host.unwinding_since = min(host.unwinding_since, now)
             if now - host.unwinding_since > limit_s and host.stop_unwinding(may_interrupt=self._may_interrupt):
                 self.has_stuck_function = True
@@ -357,11 +359,13 @@ class WorkflowHost:
         if step.is_async:
             self._loop.call_for(active.context, partial(self._start_async_step, active, step))
         else:
-            # A synchronous workflow has a share of the threads for its whole attempt, so its steps are not extra.
+            # The peer assigns a thread to a synchronous workflow for its whole attempt, and its steps use that thread.
+            # An async workflow has none, so its steps are *extra* jobs, which have a separate limit in the pool.
             job = partial(self._run_step, active, step)
             self._step_threads.put(job, active.context.assignment.priority, is_extra=self.handler.is_async)
 
     def _start_async_step(self, active: ActiveAttempt, step: StepRun) -> None:
+        """Start an async step as an asyncio task, which stays in `step_tasks` (an ordered set) until it ends."""
         started_at = time.monotonic()
 
         def on_end(outcome: AttemptOutcome) -> None:

@@ -57,10 +57,11 @@ class WorkerSettings(WorkersConfig, frozen=True):
 
     @property
     def max_workers(self) -> int:
-        """The limit on the shared workers, and on the isolated ones.
+        """The limit on the number of workers, which applies separately to shared workers and to isolated ones.
 
-        It leaves room for the workers that serve and their replacements, even if each synchronous attempt keeps a
-        retired worker alive. Draining workers do not count.
+        Each of `max_threads` synchronous attempts may keep a retired worker alive. The limit then still leaves room for
+        `max_processes` serving workers, a replacement for each, and the workers that keep namespaces apart. Draining
+        workers do not count.
         """
         return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS
 

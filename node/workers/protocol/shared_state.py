@@ -182,7 +182,8 @@ class SharedState:
             activity_id = MAX_ACTIVITIES  # The table is full, and `leave` ignores this ID.
         else:
             if activity_id >= self._values[_TABLE_SIZE]:
-                # Another thread may have taken a higher ID meanwhile, whose entry the size must still cover.
+                # The peer reads only this many entries. Another thread may have taken a higher ID meanwhile, so the
+                # size must also be at least the number of IDs in use.
                 self._values[_TABLE_SIZE] = max(activity_id + 1, MAX_ACTIVITIES - len(self._free_ids))
             offset = _TABLE_OFFSET + _ENTRY.size * activity_id
             _ENTRY.pack_into(
@@ -219,7 +220,7 @@ class SharedState:
         return {
             activity_id: Activity(slot, thread, native_id, since, ActivityKind(kind))
             for activity_id, (slot, thread, native_id, since, kind) in enumerate(entries)
-            if ActivityKind.LOOP <= kind <= ActivityKind.CALL
+            if ActivityKind.LOOP <= kind <= ActivityKind.CALL  # The kind of an unused entry is 0.
         }
 
     # --- Dumps, which `faulthandler` writes in the worker ---

@@ -52,7 +52,9 @@ class AsyncBarrier(AsyncResource):
         self._party = party
         self._timeout_s = timeout
         self._suffix = self._backend.random_token(4)
+        """Makes the default party names of this object differ from those of other objects and clients."""
         self._entered: dict[str, SessionResource] = {}
+        """For each party that is inside a `with` block, the resource that keeps its session open."""
 
     async def wait(self, timeout: Duration | None = None) -> GenerationInfo:
         """Arrive at the barrier and wait for all other parties.
@@ -144,7 +146,11 @@ class AsyncBarrier(AsyncResource):
     async def _poll(
         self, endpoint: Endpoint[GenerationInfo], body: Mapping[str, Any], key: str, timeout_s: float | None
     ) -> GenerationInfo:
-        """Repeat a long-poll request until the barrier lets its waiters pass, breaks or times out."""
+        """Repeat a long-poll request until the barrier lets its waiters pass, breaks or times out.
+
+        The cluster enforces the timeout and reports it as an error, so the loop does not end at `deadline`. That only
+        shortens the last polls and limits the wait during an outage.
+        """
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         deadline = self._backend.deadline_after(timeout_s)
         while True:

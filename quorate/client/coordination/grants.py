@@ -45,6 +45,7 @@ class GrantBase:
         an operator has forced a release, it is the time by which the holder must have stopped.
         """
         acquisition = self._acquisition
+        # A lock that an operator has revoked has ended, but the cluster keeps it for this holder until `held_until`.
         is_gone = acquisition.has_ended and not acquisition.awaits_release
         return 0.0 if is_gone else min(acquisition.session.trusted_until, acquisition.held_until)
 
@@ -118,7 +119,9 @@ class Grant(GrantBase):
         Raises:
             LeaseLostError: The lock was lost earlier, so another process may have held it in the meantime.
         """
-        if not self._acquisition.session.is_inherited:  # the child may already have closed its client
+        # In a forked child, the lock belongs to the parent. `AsyncGrant.release` checks that too, but the child may
+        # already have closed the client that would run it.
+        if not self._acquisition.session.is_inherited:
             self._runner.run(lambda _: AsyncGrant(self._acquisition).release())
 
     def __enter__(self) -> Self:

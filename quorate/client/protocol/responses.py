@@ -30,7 +30,8 @@ U = TypeVar("U")
 def task_error(task: TaskInfo) -> TaskFailedError | TaskCancelledError | None:
     """Return the exception for a failed or cancelled task, or None for any other state."""
     if task.state is State.FAILED:
-        for listener in FAILURE_LISTENERS:  # A test mode reports only the failures that the test has not seen.
+        # Tell a test mode that the test has seen this failure, so that it does not report it as unnoticed.
+        for listener in FAILURE_LISTENERS:
             listener(task.id)
         return make_task_error(task.id, msgspec.to_builtins(task.error) if task.error else {})
     if task.state is State.CANCELLED:

@@ -62,6 +62,8 @@ class _BulkProgress:
             self.cursor = line.cursor
             if isinstance(line, BulkSummaryInfo):
                 self.stopped = line.stopped
+                # A summary has no cursor if no task is left. If the peer has stopped for another reason than the
+                # caller's limit, such as `quota` or `no_quorum`, `_apply` continues from the cursor.
                 self.is_finished = line.cursor is None or line.stopped == "limit"
             else:
                 self._count(line)

@@ -48,6 +48,7 @@ class Acquisition(SessionResource):
         self.slots = spec.slots(owner, self.key)
         self.held_until = float("inf")
         """The `Backend.lease_time` at which a turn in a token ring or a revoked lock ends, despite keepalives."""
+        # Only a token ring has the option `hold`, the length of a turn. For any other kind, this is 0.
         self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
         """Maximum seconds between the polls that check whether this lock request is still waiting."""
@@ -174,6 +175,7 @@ class Acquisition(SessionResource):
             if result.status in (STATUS_HELD, STATUS_WAITING):
                 self.session.run_in_background(self._withdraw)
         elif result.status == STATUS_WAITING:
+            # The peer answered after the poll was sent, so a turn in a token ring cannot have begun before that time.
             self._not_held_at = self._sent_at
             self._is_queued = True
         elif result.status == STATUS_HELD:

@@ -94,8 +94,9 @@ class AcquireBatcher:
         lock requests that still have no outcome are queued for the next batch.
         """
         request = self._unanswered_request
+        # If Ctrl-C interrupted `_flush` before it stored this task, the field is empty or has a task that already runs.
         if request is None or request in self._requests:
-            return  # Ctrl-C interrupted the `_flush` call that started this task
+            return
         waiters = self._requests[request] = self._collect_batch()
 
         def on_lines(lines: list[bytes]) -> None:

@@ -78,9 +78,11 @@ class Round:
         self._delivered_to_keep: set[str] = set()
         """The delivered rows that stay in the table, because the cluster does not know their tasks by these IDs."""
         self._failures = defaultdict[_Failure, list[str]](list)
+        """The IDs of the failed rows, grouped so that `_record` writes equal failures with one statement."""
         self._postponed_streams: set[str] = set()
         """The streams in which a row will be retried, so that their later rows must wait."""
         self._rejected: set[str] = set()
+        """The rows that this round has rejected for good. The table shows them as pending until `_record` runs."""
 
     def deliver(self, ids: list[str]) -> None:
         """Claim the given rows, send them, and record their outcomes in the table.
@@ -132,7 +134,7 @@ class Round:
                 self._names_in_batch |= names
         except SEND_ERRORS as error:
             self._fail(row, to_request_error(error))
-        if goes_alone:
+        if goes_alone:  # A large task is now the only row in the batch, and no later row may join it.
             self._send_batch()
 
     def _prepare_request(self, outgoing: _Outgoing) -> dict[str, Any]:
@@ -184,6 +186,7 @@ class Round:
         return task
 
     def _send_batch(self) -> None:
+        """Send the tasks that `_add` has collected. After an outage, they stay unsent, and `_record` releases them."""
         batch = self._batch
         self._batch = []
         self._names_in_batch = set()
@@ -223,7 +226,8 @@ class Round:
         if not isinstance(error, RequestRejectedError) or error.kind != "key_reused":
             raise error
         if request["key"] == row.id:
-            return ""  # Only this row can have used the key. It is deleted, so the task's ID is not needed.
+            # Only this row can have used the key. `_record` deletes such a row, so nothing stores the task's ID.
+            return ""
         # The caller chose the key, so the task is this row's only if it has the same handler and arguments.
         if _list_relative_times(request):
             info = self._read(AddressText(Address(namespace_of(request), request["key"])))

@@ -57,7 +57,10 @@ class ImplicitTransactions(Protocol):
 
 
 class _Polls:
-    """The pauses of one wait for a delivery."""
+    """The deadline of one wait for a row's delivery, and the growing pauses between its reads of the row.
+
+    Without a timeout, the wait is unlimited, except that a simulated cluster gives up after `SIMULATED_WAIT_S`.
+    """
 
     def __init__(self, runner: BlockingRunner, submission_id: str, timeout_s: float | None) -> None:
         self._now = runner.core.backend.now
@@ -106,7 +109,9 @@ class TransactionalHandle(CheckedHandle[T]):
         """The ID that the caller sees, which never changes. `_id` is the task ID, and is empty until it is known."""
         self._implicit_transactions = implicit
         self._relay: Relay | None = None
+        """The relay whose database has the row, once that is known."""
         self._stream = ""
+        """The stream of the task's row, which signals join so that they are delivered after it. It may be empty."""
 
     @classmethod
     def submit(
@@ -189,7 +194,10 @@ class TransactionalHandle(CheckedHandle[T]):
         return self._wait_for_delivery(timeout_s, self._runner.run)
 
     def _wait_for_delivery(self, timeout_s: float | None, run: Run) -> float | None:
-        """Wait until the task ID is known, and return what remains of the timeout."""
+        """Wait until the task ID is known, and return what remains of the timeout.
+
+        The pauses use `run` instead of `time.sleep`, so that they advance the virtual time of a simulated cluster.
+        """
         if self._id:
             return timeout_s
         polls = _Polls(self._runner, self.id, timeout_s)
@@ -200,7 +208,9 @@ class TransactionalHandle(CheckedHandle[T]):
 
     async def _await_delivery(self, timeout_s: float | None) -> float | None:
         """Like `_wait_for_delivery`, for a coroutine."""
-        if self._id or self._runner.is_simulated:  # Virtual time advances only while a caller blocks.
+        # With a known ID, the blocking form returns at once. A simulated cluster needs the blocking form, because
+        # virtual time advances only while a caller blocks.
+        if self._id or self._runner.is_simulated:
             return self._wait_for_delivery(timeout_s, self._runner.run)
         polls = _Polls(self._runner, self.id, timeout_s)
         while await self._use_database(self._poll_row):  # noqa: ASYNC110 - another process may deliver the row
@@ -256,6 +266,8 @@ class TransactionalHandle(CheckedHandle[T]):
                 f"the task of the submission {self.id} does not exist until its transaction commits; wait for it or "
                 "cancel it after the commit"
             )
+        # The row is committed, but the caller is inside a later transaction. On SQLite, that transaction can lock the
+        # relay out, and with a strict isolation level, it would keep seeing the row as pending.
         if relay.find_table(self._runner).database.hides_delivery():
             raise RuntimeError(
                 f"cannot wait for the submission {self.id} inside this transaction, which would never see its "
@@ -280,6 +292,7 @@ class TransactionalHandle(CheckedHandle[T]):
         row = self._find_row(with_body)
         if row is None:
             return None
+        # `check_handler` reads only the ID and the handler, so the state is a placeholder.
         check_handler(TaskInfo(row.id, State.SCHEDULED, handler=row.handler), self._converter)
         if row.state == "delivered":
             self._id = row.task

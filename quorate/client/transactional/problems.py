@@ -25,7 +25,11 @@ def make_problem(status: int, kind: str, field: str, detail: str) -> RequestReje
 
 
 def to_request_error(error: Exception) -> QuorateError:
-    """Treat a row that cannot be sent like one that the peers do not accept, so that it blocks no other rows."""
+    """Return the error of a request unchanged, and convert any other into a rejection of the row.
+
+    A local error, such as that of a damaged row, becomes a 400 rejection. It then counts against this row alone,
+    instead of ending the round as an outage.
+    """
     if isinstance(error, REQUEST_ERRORS):
         return error
     detail = f"the relay cannot send the submission: {error!r:.200}"
@@ -50,8 +54,10 @@ def is_transient(error: QuorateError) -> bool:
     """Return whether the fault lies with the cluster, the credentials or a proxy, so the same row may succeed later."""
     if not isinstance(error, RequestRejectedError) or affects_all_rows(error):
         return True
-    if not is_from_peer(error):  # Of a proxy's rejections, only that of the size concerns the row.
+    # A proxy's rejection says nothing about the row, unless it is a 413, which means that the row is too large.
+    if not is_from_peer(error):
         return error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+    # A 403 counts as transient, because an operator can still grant the missing permission.
     return error.status in TRANSIENT_STATUSES or error.status == HTTPStatus.FORBIDDEN
 
 

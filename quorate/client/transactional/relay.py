@@ -71,7 +71,7 @@ class Commit:
     def __init__(self, row: Row, on_commit: Callable[[bool], None], *, is_in_memory: bool) -> None:
         self.row = row
         self.is_in_memory = is_in_memory
-        """Whether the call itself delivers the row."""
+        """Whether calling this object inserts and delivers the row (`_deliver_in_memory`), or only wakes a thread."""
         self.is_done = False
         self._on_commit = on_commit
 
@@ -96,8 +96,9 @@ class Relay:
         self._table = SubmissionTable(database)
         self._memory_tables = weakref.WeakKeyDictionary[BlockingRunner, SubmissionTable]()
         self._commits = weakref.WeakValueDictionary[str, Commit]()
+        """The `Commit` of each written row, by submission ID. A rollback drops the object, which removes its entry."""
         self._threads: dict[int, _RelayThread] = {}
-        """By process ID, because some servers fork without running Python's hooks."""
+        """The thread by process ID, so that a forked child starts its own even if no at-fork hook has run."""
 
     def find_table(self, runner: BlockingRunner) -> SubmissionTable:
         """Return the application's table, or a private one for a simulated cluster or an in-memory database."""
@@ -195,8 +196,10 @@ class Relay:
             thread = self._threads.setdefault(os.getpid(), created)
             if thread is created:  # Otherwise, a concurrent caller was first.
                 created.start()
+                # A forked child inherits the registration, so remove it first. Exit handlers run in reverse order, so
+                # `stop` delivers the last rows before `release_at_exit` closes the client's connections.
                 atexit.unregister(self.stop)
-                atexit.register(self.stop)  # It runs before the exit handler of the client, which is older.
+                atexit.register(self.stop)
         return thread
 
 
@@ -279,7 +282,11 @@ class _RelayThread:
         )
 
     def wake(self, is_early: bool = False) -> None:
-        """Ask for a round. With `is_early`, the row may not be visible yet, so a few more rounds follow."""
+        """Ask for a round.
+
+        `is_early` means that the commit was reported before it happened, so its row may not be visible yet. The thread
+        then looks again after `RECHECK_S`, and a few more times with growing pauses.
+        """
         with self._condition:
             self._is_woken = True
             if is_early:
@@ -290,7 +297,9 @@ class _RelayThread:
         """Ask the thread to end, and wait briefly while it delivers the latest commits."""
         with self._condition:
             self._is_stopping = True
-            if self._recheck_s < POLL_S:  # The thread may not have seen the latest commit, so it must look once more.
+            # `_recheck_s` is below `POLL_S` only shortly after `wake(is_early=True)`, when a framework has reported a
+            # commit before its row was visible. The rounds so far may have missed that row, so ask for one more.
+            if self._recheck_s < POLL_S:
                 self._is_woken = True
             self._condition.notify()
         if self._thread.is_alive() and not self._failures:  # An outage must not delay the exit.
@@ -376,11 +385,13 @@ class _RelayThread:
         if self._is_available:
             return
         absent = create_id(runner, "default")
+        # The timeout doubles after each failure, because the cluster may only be slow.
         timeout_s = min(PROBE_TIMEOUT_S * 2 ** min(self._failures, 8), MAX_PROBE_TIMEOUT_S)
         try:
             runner.run(lambda core: read_task(core, absent, timeout_s))
         except RequestRejectedError as error:
-            if affects_all_rows(error):  # "Not found" is the expected answer.
+            # Any other rejection, such as the expected "not found", counts as an answer from the cluster.
+            if affects_all_rows(error):
                 raise
         self._is_available = True
 

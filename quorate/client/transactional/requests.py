@@ -54,7 +54,11 @@ async def send_tasks(core: ClientCore, requests: Sequence[Mapping[str, Any]]) ->
 
 
 async def send_signal(core: ClientCore, task: str, signal: Mapping[str, Any]) -> None:
-    """Send a signal. A large value needs an upload, so only a small one has the short timeout of `_send`."""
+    """Send the signal of a row.
+
+    A small value is sent with the short timeout of `_send`. A large one must be uploaded first, so it is sent like an
+    ordinary signal, with the client's timeout.
+    """
     body = encode_json({"value": signal["value"]})
     if len(body) > INLINE_BYTES:
         await signals.send_signal(core.transport, SIGNAL, task, signal, key=signal["key"])

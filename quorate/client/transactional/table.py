@@ -120,7 +120,7 @@ class SubmissionTable:
         self.database = database
         self._name = database.table_name
         self._checked_oid: int | None = None
-        """The PostgreSQL table that the relay is known to read."""
+        """The OID of the PostgreSQL table that the relay is known to read, so that `insert` checks it only once."""
         self._update = f"UPDATE {self._name}"
         self._delete = f"DELETE FROM {self._name}"
         if database.vendor == "mysql":
@@ -269,7 +269,10 @@ class SubmissionTable:
             self._run(f"{self._delete} WHERE id = :id", id=submission_id)
 
     def keep_receipt(self, submission_id: str, task: str, now_ms: int) -> None:
-        """Mark a row as delivered and drop its body. It stays only to map the submission ID to the task."""
+        """Mark a row as delivered and drop its body. It stays only to map the submission ID to the task.
+
+        For such a row, `due_ms` is the time from which `delete_expired` may delete it.
+        """
         statement = (
             f"{self._update} SET state = 'delivered', task = :task, body = '', size_bytes = 0, claim = '', "
             "error = '', due_ms = :due_ms WHERE id = :id"
@@ -334,7 +337,11 @@ class SubmissionTable:
         return {state: (count, oldest_ms) for state, count, oldest_ms in self._run(statement).rows}
 
     def retry(self, submission_id: str) -> bool:
-        """Make a rejected row pending again, and return whether there was one with this ID."""
+        """Make a rejected row pending again, and return whether there was one with this ID.
+
+        This also clears `sent_ms`. A row that was rejected for having been in doubt too long (`DOUBT_LIMIT_MS`) would
+        otherwise be rejected again without being sent.
+        """
         statement = (
             f"{self._update} SET state = 'pending', due_ms = 0, sent_ms = 0, attempts = 0, error = '' "
             "WHERE id = :id AND state = 'rejected'"

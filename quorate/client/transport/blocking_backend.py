@@ -115,7 +115,11 @@ def start_thread(function: Callable[[], None]) -> None:
 
 @atexit.register  # This runs after the handler that closes the clients, whose module imports this one.
 def _wait_for_native_threads() -> None:
-    """Wait until the threads of closed clients have ended, if they may be running a gevent hub."""
+    """Under gevent, wait up to `EXIT_WAIT_S` until the native threads of the closed clients have ended.
+
+    A native thread that is inside its gevent hub during interpreter shutdown can crash the process. Without gevent, no
+    thread has a hub, and this returns at once.
+    """
     monkey = sys.modules.get("gevent.monkey")
     deadline = time.monotonic() + EXIT_WAIT_S
     while _native_threads and monkey and monkey.is_anything_patched() and time.monotonic() < deadline:
@@ -206,7 +210,9 @@ class BlockingBackend(Backend):
         with LAZY_IMPORT_LOCK:
             from quorate.connections import blocking  # only a program with a client needs urllib3
 
-            "".encode("idna")  # The first connection would import this codec.
+            # The first connection would import this codec without the lock. A fork during an import in another thread
+            # leaves the child waiting forever for that module.
+            "".encode("idna")
 
         self._create_pool = blocking.create_pool
         self._create_exchange = blocking.Exchange
@@ -478,7 +484,8 @@ class BlockingBackend(Backend):
             for exchange in list(self._exchanges):
                 if self.now() >= exchange.deadline:
                     exchange.interrupt()
-            if not self._exchanges:  # The next exchange starts a new watchdog.
+            # Cancelling itself ends this loop, and tells `_perform_io` to start a new watchdog for the next exchange.
+            if not self._exchanges:
                 self._current.cancel()
 
     def _close_exchange(self, exchange: "Exchange") -> None:
@@ -637,6 +644,7 @@ class _Stream:
         self.poll = stream.poll
 
     async def exchange(self, data: bytes) -> bytes:
+        """Send `data` and read once. The backend's `close` only interrupts a socket in use, so this closes it then."""
         try:
             return await self._backend._perform_io(self._stream, partial(self._stream.exchange, data))
         finally:

@@ -231,7 +231,11 @@ class ChannelPool:
         return channel
 
     def _close_expired(self) -> None:
-        """Close the old channels of all endpoints, because the client may have moved to another peer."""
+        """Close the expired idle channels of all endpoints.
+
+        `_take_idle` closes them only for the endpoint of a request. Those of a peer that the client no longer uses
+        would otherwise stay open.
+        """
         for state in list(self._endpoints.values()):
             for channel in list(filter(self._has_expired, state.idle)):
                 if state.take(channel):

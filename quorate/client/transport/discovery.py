@@ -152,7 +152,7 @@ class EndpointDiscovery:
             endpoint = parse_endpoint(member.http, scheme)
         except ValueError:
             return ""
-        if endpoint in self.pool.endpoints:
+        if endpoint in self.pool.endpoints:  # It is configured, or an earlier refresh has verified it.
             return endpoint
         if self._settings.learned_address_risk(endpoint):  # For example, the token would be sent without TLS.
             return ""
@@ -182,6 +182,7 @@ class ShardDiscovery(EndpointDiscovery):
     is_first_refresh_urgent = True
 
     def __init__(self, shared: EndpointDiscovery, shard: str, on_change: Callable[[], None]) -> None:
+        # Start with only the configured endpoints, in the order of preference that the shared pool has learned.
         pool = EndpointPool(tuple(url for url in shared.pool.order if url in shared._settings.endpoints))
         super().__init__(shared._backend, shared._settings, pool, shared._send)
         self._on_change = on_change
@@ -210,6 +211,7 @@ class ShardDiscovery(EndpointDiscovery):
                         self._other_shard_urls.add(url)
                     elif url in configured or not (is_proxied or self._settings.learned_address_risk(url)):
                         self._ids_in_map[url] = peer.id
+        # A configured endpoint is trusted, so it is used at once. The map's other addresses must pass `_probe` first.
         self.pool.set_direct([*self.pool.direct, *(url for url in self._ids_in_map if url in configured)])
         self.request_refresh()
 

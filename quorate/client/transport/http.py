@@ -88,7 +88,8 @@ class HttpTransport:
         self._settings = settings
         self.router = ShardRouter(backend, settings, self._send_to)
         self._credentials = {"Authorization": f"Bearer {settings.token}"} if settings.token else {}
-        # Large results are downloaded without base64, and only on demand.
+        # This header makes a peer refer to a large result's blobs instead of including them. The client then downloads
+        # them only on demand, and without base64.
         self._headers = {**self._credentials, LINKS_HEADER: "link"}
         self.channels = ChannelPool(backend, self._credentials)
         self.island: tuple[str, ...] = ()
@@ -355,7 +356,10 @@ class HttpTransport:
     async def _send_after_probe(
         self, endpoint: str, probe: ClientRequest, request: ClientRequest, timeout_s: float
     ) -> ClientResponse:
-        """Send a request to one peer if that peer responds to a probe. Otherwise, the probe's failure is returned."""
+        """Send `probe` and then `request` to one peer. If the probe fails, return the probe's response instead.
+
+        The probe takes the request's headers and shard, so that it is routed in the same way.
+        """
         probe = probe._replace(headers=request.headers, shard=request.shard)
         response = await self._send_to(endpoint, probe, timeout_s)
         return await self._send_to(endpoint, request, timeout_s) if response.is_success else response

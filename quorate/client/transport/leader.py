@@ -35,9 +35,12 @@ class LeaderSearch:
         self._backend = backend
         self._send = send
         self._submissions = 0
+        """The number of submissions that a follower has answered by naming the leader."""
         self._leader = ""
+        """The peer ID that the latest search has looked for."""
         self._started_at = float("-inf")
         self._pause_s = MIN_PAUSE_S
+        """The time after `_started_at` at which another search for the same leader may start."""
 
     def on_referral(self, pool: EndpointPool, follower: str, leader: str) -> None:
         """Look for the peer `leader`, which the peer at the endpoint `follower` has named.

@@ -60,11 +60,13 @@ class ShardRouter:
         self.pool = EndpointPool(settings.endpoints)
         """The endpoints for requests whose shard is unknown or does not matter."""
         self._outbox_pool: EndpointPool | None = None
+        """In a sharded cluster, the one peer that has stored this client's latest outbox entry."""
         self.is_sharded: bool | None = None
         """None until a peer has responded."""
         self._map: ShardMap | None = None
         self._info = ShardMapInfo("")
         self._is_proxied = True
+        """Whether the shard map may have come through a proxy, which the client must not bypass."""
         self.reset()
 
     def reset(self) -> None:
@@ -158,7 +160,8 @@ class ShardRouter:
         Return False if a search was not worthwhile, and otherwise True, even if no endpoint has responded.
         """
         others = [endpoint for endpoint in pool.order if endpoint != silent][:MAX_PROBES]
-        # Before the first response, three endpoints are most likely the peers of an unsharded cluster.
+        # While `is_sharded` is None, a client with only three endpoints (`silent` and two others) most likely has an
+        # unsharded cluster, so a search then needs one more endpoint.
         min_others = 2 if self.is_sharded else 3
         # There is no search in an unsharded cluster, or among too few endpoints to save time. Nor is there one if the
         # silent endpoint belongs to the request's own shard (`pool.direct`), whose other peers are tried next anyway.
