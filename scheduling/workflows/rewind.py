@@ -180,10 +180,12 @@ def plan_rewind(run: FailedRun) -> Raised:
 def _is_reaction(call: Call, error_at: int) -> bool:
     """Return whether a call belongs to the handling of the error, so that a retry discards it.
 
-    That applies to a call that was made after the error in an `except` or `finally` block, such as an alert, and to
-    every timer that was started after the error. Any other call after the error keeps its result, like the later items
-    of a loop that collects its errors. A compensation is never a reaction, because it is discarded or kept together
-    with its saga.
+    That applies to a call that was made after the error in an `except` or `finally` block, such as an alert. Any other
+    call after the error keeps its result, like the later items of a loop that collects its errors. A compensation is
+    never a reaction, because it is discarded or kept together with its saga.
+
+    A timer after the error always counts as a reaction, and `handles_error` is not set for timers. Discarding a timer
+    repeats no work, because it has neither an effect nor a result. The code starts a new one if it gets there again.
     """
     if call.number <= error_at or call.record.compensates:
         return False
