@@ -177,11 +177,16 @@ class OutageDrill:
         self.report(f"{self._orders} orders have had each of their {balances.total()} net effects once")
 
     def wait_until_idle(self) -> None:
-        def is_idle() -> bool:
-            status, statistics = self.cluster.request(self.cluster.leader() or "a", "GET", "/v1/statistics")
-            return status == 200 and not any(statistics["depth"].values())
+        """Wait until every peer has applied the end of all tasks, because any of them may count the open failures."""
+        eventually(lambda: all(map(self._is_idle, self.cluster.ids)), PATIENCE_S, "all tasks to end")
 
-        eventually(is_idle, PATIENCE_S, "all tasks to end")
+    def _is_idle(self, peer: str) -> bool:
+        # The statistics are local, so a peer that has not applied an acknowledged submission or retry would seem idle.
+        # Any linearizable read makes it catch up first.
+        if self.cluster.request(peer, "GET", "/v1/failures?consistency=linearizable")[0] != 200:
+            return False
+        status, statistics = self.cluster.request(peer, "GET", "/v1/statistics")
+        return status == 200 and not any(statistics["depth"].values())
 
 
 def _kind_of(order: int) -> OrderKind:
