@@ -156,7 +156,8 @@ def test_revoked_credentials_stay_rejected_after_restart_join_recovery_and_resto
     assert [first_status(cluster, "a", name) for name in ("token", "admin")] == [401, 401]
     cluster.kill("a")
     shutil.rmtree(cluster.directory / "data")
-    cli(cluster, "snapshot", "restore", backup, str(cluster.file), "a")
+    output, _ = cli(cluster, "snapshot", "restore", backup, str(cluster.file), "a")
+    assert "Revoke the tokens and certificates again" in output
     cluster.start("a")
     assert [first_status(cluster, "a", name) for name in ("token", "admin")] == [401, 401]
 
