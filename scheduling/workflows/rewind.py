@@ -6,7 +6,7 @@ has compensated since then, or else the error itself.
 
 | Call | In the retry |
 |---|---|
-| In such a saga, or made after the error by code that handles it | It is *discarded*, so a new call takes its place. |
+| In such a saga, or after the error as a timer or in its handling | It is *discarded*, so a new call takes its place. |
 | Any other call without a result, unless the code had acted on that before the error | It is *repeated* with its ID. |
 | The rest | It keeps its outcome. |
 
