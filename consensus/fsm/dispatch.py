@@ -59,7 +59,7 @@ def set_limits(store: Store, command: SetLimits) -> None:
     # Rows that have expired under the old limits must not reappear if the new limits are higher.
     retention.record_floor(store)
     store.limits.put(command.limits)
-    store.bounds = command.limits
+    store.bounds = command.limits  # This is a direct reference to the only record of the `limits` table.
     retention.enforce_limits(store)
     store.timers.expect(0)  # Lower limits make tombstones and the history expire earlier.
 
@@ -70,6 +70,7 @@ def apply_op(store: Store, op: Op, command: Command) -> Applied:
         # Another peer has failed recently, and this operation shows that its proposer has not failed with it.
         leases.record_peer_activity(store, op.peer, op.incarnation)
     try:
+        # An encoded command without this marker cannot refer to a blob, so it skips the slower search for references.
         if has_marker(op.command, REFERENCE_MARKER):
             return _apply_with_blobs(store, command)
         return _apply(store, command)
@@ -121,7 +122,7 @@ def _apply(store: Store, command: Command) -> Done:
     kind = type(command)
     if kind not in ROUTINE:
         store.is_routine = False  # The leader then announces the commit of this entry at once.
-    if store.shard.records:
+    if store.shard.records:  # This Raft group is a shard, which may create data only in the namespaces that it owns.
         check_owned(store, _namespaces_created_in(command))
     result = APPLY[kind](store, command)
     if kind in CHANGES_OWNERS:
@@ -141,6 +142,7 @@ def _namespaces_created_in(command: Command) -> tuple[str, ...]:
         case SetNamespace():
             return (command.name,)
         case Pause(kind="namespace" | "queue"):
+            # A queue is named "namespace/queue" here.
             return (command.name.partition("/")[0],)
         case _:
             return ()

@@ -74,6 +74,7 @@ class Housekeeper:
         for job, queue in compress(self._jobs, self._queues):  # This skips the jobs whose queues are empty.
             now = store.scheduling_ms if job.by_wall else store.now.elapsed
             while steps_left and queue and (due := job.due(store, queue[0])) is not None and due <= now:
+                # A step returns False to be exempt from the budget (see `tombstones.expire`). None counts as a step.
                 if job.step(store, queue[0]) is not False:
                     steps_left -= 1
         if not is_quiet:

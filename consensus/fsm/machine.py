@@ -102,6 +102,7 @@ class StateMachine:
         router = self.router = ArgumentRouter(store)
         self.claimable = ClaimableTasks(store, router)
 
+        # The remaining queries are methods and functions of other modules, which callers reach through this class.
         self.live_in = store.live_in
         self.ready_in = store.ready_in
         self.running_in = store.running_in
@@ -283,7 +284,8 @@ class StateMachine:
         store = self._store
         unfinished = len(self.tasks) + len(store.staging.tasks.records)
         records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.workflows.updates.records))
-        payload = max(store.live_bytes, store.history.recent_bytes)  # A sum would count the tombstones twice.
+        # Both sizes include the tombstones and the copies of archives, so their sum would count those twice.
+        payload = max(store.live_bytes, store.history.recent_bytes)
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 
     @property
@@ -292,9 +294,10 @@ class StateMachine:
         return self._store.state_hash
 
     def history_floor(self, age: int = 0) -> RetentionFloor:
-        """Return the limits at which the rows of the history count as deleted.
+        """Return the floor of the history, which tells the expired rows from the retained ones.
 
-        `age` is the current age of the cluster, which is used if it is later than the last log entry.
+        The state's own age advances only with log entries. A caller can pass the cluster's current `age`, so that rows
+        also expire in an idle cluster. Downtime that a clock correction has disproved (`revoked_ms`) does not count.
         """
         return find_floor(self._store, max(age, self.age) - self.adjustments.revoked_ms)
 

@@ -103,7 +103,10 @@ class ProposalDedup:
                 del cache.by_number[number]
 
     def flush(self) -> None:
-        """Store the results produced by the current log entry."""
+        """Store the results of the current log entry, in one record per peer.
+
+        `batches` lists each record with its highest operation number, so that `_raise_floor` knows when to delete it.
+        """
         for peer, results in self._entry_results.items():
             cache = self._caches[peer]
             key = (peer, cache.record.incarnation, self._store.now.index)
@@ -113,6 +116,8 @@ class ProposalDedup:
 
     def _register(self, op: Op) -> ProposerCache:
         """Start an empty result cache for a new or restarted peer, and delete the results of its earlier process."""
+        # The earlier process may have operations in this log entry too. `flush` must not store their results under the
+        # new incarnation, whose operation numbers begin again.
         self._entry_results.pop(op.peer, None)
         if (old := self._caches.get(op.peer)) is not None:
             for _, key in old.batches:

@@ -71,7 +71,8 @@ class IncrementalSnapshot:
                 table.end_snapshot()
                 del self._unwritten[0]
                 continue
-            image = saved.pop(key, None) or table.image_of(key)  # A record that has changed since the start was saved.
+            # `saved` has the original encoding of each record that was changed or deleted since the snapshot began.
+            image = saved.pop(key, None) or table.image_of(key)
             slices.setdefault(table.name, []).append(msgspec.Raw(image))
             limit_bytes -= len(image)
         header = self._header

@@ -140,9 +140,11 @@ def _read_argument(argument: Argument, is_recorded: bool) -> Any:
 
 
 def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read: ArgumentReader | None) -> None:
-    """Replace JSON arguments in place with their values. `read`, if given, converts each one.
+    """Replace JSON arguments in place with values of the annotated types.
 
-    Arguments that a workflow has recorded were valid once, so a mismatch raises `DivergenceError`: the code changed.
+    Arguments that a workflow has recorded were valid once, so validators cannot reject them. If they no longer match
+    the handler, the code has changed, and this raises `DivergenceError`. `read`, if given, replaces `_read_argument`.
+    It receives each argument, and whether that argument was validated before.
     """
     converter = handler.converter
     is_recorded = attempt.has_recorded_arguments
@@ -197,7 +199,8 @@ def _decode_arguments(
     _convert_arguments(attempt, handler, arguments, read)
     # A result whose type no tag describes is still in its JSON form. Built-in handlers are meant to work with that.
     if references and references.needs_annotations and not handler.name.startswith("builtin."):
-        # The conversion has changed `arguments` in place, so the arguments and results are decoded again.
+        # `restore_results` needs the JSON data from before the conversion, which has changed `arguments` in place, so
+        # the arguments and results are decoded again. In `kept`, a result such as a dataclass is the object itself.
         references = _References(attempt, references.typed, values.load)
         kept = references.fill(encode_or_keep)
         if type(kept) is type(arguments):  # `restore_results` walks both by the same keys or positions.
@@ -223,9 +226,11 @@ class _References:
         self.needs_annotations = False
         """Whether a result was left in its JSON form, because it has a type that no tag describes."""
         self.typed = typed
+        """The results as values of their annotated types, by task ID. It lacks those whose types are unknown here."""
         self._attempt = attempt
         self._decode = decode
         self._results = {str(task): decode(result) for task, result in attempt.results.items()}
+        """Every result as JSON data, by task ID."""
         self._parts: dict[tuple[str, ...], dict[str, Any]] = {}
         """The fields or items of each part of a result that a reference has passed through, by its path."""
 
@@ -312,9 +317,11 @@ def _convert_result(value: object, handler: Handler, context: Context) -> Any:
     encoded nevertheless. Any other rejected value raises `ConversionError`.
     """
     converter = handler.converter
+    # A task has recorded arguments if a workflow has called it.
     in_workflow = handler.is_workflow or context.assignment.has_recorded_arguments
     try:
-        # A *record* is an object such as a model, whose validators have already run when it was created.
+        # With `trusts_records`, an object such as a model is not rejected by its own validators, which have already run
+        # when it was created. The `except` block handles the other values, such as a date with a validator in its type.
         return converter.encode_result(value, trusts_records=in_workflow)
     except ConversionError:
         if not in_workflow or not was_validated(converter.codecs.result, value, _list_validated(handler, context)):
@@ -326,8 +333,8 @@ def _convert_result(value: object, handler: Handler, context: Context) -> Any:
 def _list_validated(handler: Handler, context: Context) -> set[bytes]:
     """Return the digests of the values that validators have accepted.
 
-    For a workflow, these are the values that it has restored. For a task, they are its arguments, which are encoded
-    again only because that adds their digests to `restoration.validated`.
+    A workflow has collected them while it converted its recorded values. For a task, the values are its arguments.
+    They are encoded again here only for the side effect, which adds their digests to `restoration.validated`.
     """
     if handler.is_workflow and context.workflow is not None:
         return context.workflow.validated

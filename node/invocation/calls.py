@@ -180,20 +180,20 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
             for middleware in context.hooks.attempt_middleware:
                 if not middleware.is_async:  # Async middleware applies only to async handlers.
                     stack.enter_context(_as_context_manager(middleware.function(context), call))
-            call.raise_if_failed()
+            call.raise_if_failed()  # If `prepare` could not load or convert the arguments, middleware sees that now.
             try:
                 value = call_interruptibly(context, handler.function, *handler.bind(context.args))
                 # A decorator without `functools.wraps` hides that the function is async until it is called.
                 if value is not None and inspect.isawaitable(value):
                     value = _run(await_until_stopped(value, context), context, run)
             except _STOP_ERRORS:
-                call.raise_if_timed_out()
+                call.raise_if_timed_out()  # After a timeout, `TimeoutError` replaces whatever the handler has raised.
                 raise
             call.accept(value)
         return call.conclude()
     # Also catch SystemExit and similar exceptions, because the worker must survive.
     except BaseException as exception:  # noqa: BLE001
-        if os.getpid() != pid:
+        if os.getpid() != pid:  # The handler has called `os.fork()`, and this is the child process.
             _exit_forked_child(exception)
         return call.conclude_after(exception)
     finally:
@@ -215,8 +215,9 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
         raise  # The coroutine is being closed, so nothing awaits an outcome.
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
-        # An attempt that a neighbour has cancelled is requeued. That needs a quorum, which `fence` shows. With a
-        # `group_size` of 1, it has no neighbours, and has therefore cancelled itself.
+        # An attempt that another handler in this worker has cancelled is requeued, to run alone (`group_size=1`). Two
+        # kinds of attempt fail instead: an offline one, which has no `fence` and cannot be requeued, and one that
+        # already runs alone, and has therefore cancelled itself.
         if _is_foreign_cancellation(exception, context) and context.fence and context.assignment.group_size != 1:
             return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
         return call.conclude_after(exception)
@@ -229,7 +230,7 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
 def copy_variables(source: contextvars.Context | None = None) -> contextvars.Context:
     """Copy the context variables of `source`, or by default those of the caller, so that an attempt has its own."""
     variables = contextvars.copy_context() if source is None else source.copy()
-    # Programs modify this object instead of setting the variable, so copies must not share it.
+    # Programs modify the `decimal` context in place, as in `getcontext().prec = 6`, so copies must not share it.
     variables.run(decimal.setcontext, variables.run(decimal.getcontext).copy())
     return variables
 
@@ -276,14 +277,16 @@ async def _call_async(call: _Call) -> None:
                 await stack.enter_async_context(_as_async_context_manager(middleware.function(context), call))
             else:
                 stack.enter_context(_as_context_manager(middleware.function(context), call))
-        call.raise_if_failed()
+        call.raise_if_failed()  # If `prepare` could not load or convert the arguments, the middleware sees that now.
         try:
+            # A handler also counts as async if it is an `async def` function under a synchronous decorator. That is no
+            # coroutine function, and it may return a plain value instead of the coroutine.
             if inspect.iscoroutinefunction(handler.function):
                 value = await call_interruptibly(context, handler.function, *handler.bind(context.args))
             elif inspect.isawaitable(value := await _call_wrapper(handler, context)):
                 value = await value
         except _STOP_ERRORS:
-            call.raise_if_timed_out()
+            call.raise_if_timed_out()  # After a timeout, `TimeoutError` replaces whatever the handler has raised.
             raise
         call.accept(value)
 

@@ -42,7 +42,9 @@ CODE_ATTRIBUTES = ("code", "sqlstate", "pgcode", "status_code", "status", "errno
 
 
 def to_task_error(exception: BaseException, raised: BaseException | None = None) -> TaskError:
-    """Build a `TaskError` from an exception, with the traceback of `raised` if the exception is a part of that group.
+    """Build a `TaskError` from an exception. If `raised` is given, the traceback comes from it instead.
+
+    For example, a handler may have raised an exception group (`raised`) that contains a `Fail` (`exception`).
 
     The code is the first string or integer among `CODE_ATTRIBUTES` of the exception or its `response`. An errno is
     converted to its name, such as `ECONNREFUSED`.
@@ -72,7 +74,7 @@ def flatten_group(exception: BaseException) -> list[BaseException]:
     pending = [exception]
     while pending:
         if isinstance(current := pending.pop(), BaseExceptionGroup):
-            # A subclass may override the attribute.
+            # This reads `current.exceptions` through the base class, because a subclass may override the attribute.
             pending += reversed(vars(BaseExceptionGroup)["exceptions"].__get__(current))
         else:
             leaves.append(current)
@@ -89,6 +91,7 @@ def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
     first_of_kind: dict[tuple[type, str], int] = {}
     for position, leaf in enumerate(leaves):
         first_of_kind.setdefault((type(leaf), _code(leaf)), position)
+    # The first position of each kind comes first, and all other positions follow. `fromkeys` drops the duplicates.
     by_preference = list(dict.fromkeys([*first_of_kind.values(), *range(len(leaves))]))
     members = [leaves[position] for position in sorted(by_preference[:MEMBERS_MAX])]
     return tuple(_describe_original(leaf, MEMBER_MESSAGE_MAX, MEMBER_ATTRIBUTES_MAX_BYTES) for leaf in members)

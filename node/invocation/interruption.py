@@ -194,7 +194,11 @@ def find_loop_owner(loop_thread: int | None) -> Context | None:
 
 
 def awaiting_frames(coroutine: Any) -> list[FrameType]:
-    """Return the handler's frames in a suspended coroutine and in those that it awaits."""
+    """Return the frames of a suspended coroutine and of those that it awaits, outermost first.
+
+    The worker's own frames, which precede the handler's, are left out. The chain can include generators, such as that
+    of an `__await__` method, whose attributes begin with `gi_` instead of `cr_`.
+    """
     frames = []
     while (frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None)) is not None:
         frames.append(frame)
@@ -203,7 +207,10 @@ def awaiting_frames(coroutine: Any) -> list[FrameType]:
 
 
 def add_awaiting_frames(task: "asyncio.Task[Any] | None", executing: list[FrameType]) -> list[FrameType]:
-    """Put the frames of a suspended task before those of the thread or child task that it awaits."""
+    """Return one stack: the frames of a suspended task, then `executing`, those of the thread or task that it awaits.
+
+    If the two share a frame, the task is not suspended, and `executing` is already its own stack.
+    """
     if task is None:
         return executing
     awaiting = awaiting_frames(task.get_coro())
@@ -323,9 +330,11 @@ class Interruption:
     def raise_on_return(self) -> None:
         """Raise `Interrupted` when the calling thread returns from Quorate's code to the handler.
 
-        A handler that gives up the GIL only inside Quorate's code could otherwise never be seen outside it. This
-        uses the thread's profile function, so it does nothing under a profiler, or under gevent, whose greenlets share
-        a thread.
+        `try_from_outside` can examine the thread only while the thread has released the GIL. If a handler releases it
+        only inside Quorate's code, for example in a loop of requests to the peer, every try finds protected code.
+
+        This method uses the thread's profile function, so it does nothing under a profiler, or under gevent, whose
+        greenlets share a thread.
         """
         if not self._context.notifier.is_interrupted and self._greenlet is None and sys.getprofile() is None:
             sys.setprofile(self._on_profile_event)
@@ -333,9 +342,9 @@ class Interruption:
     def _on_profile_event(self, frame: FrameType, event: str, _argument: object) -> None:
         """Raise `Interrupted` when a protected function returns to the application's code.
 
-        Python calls this profile function at every call and return in the thread. It removes itself at the first such
-        return, or when the thread has left the handler. If it raises nothing then, a later try must interrupt the
-        handler.
+        `raise_on_return` installs this profile function, which Python calls at every call and return in the thread. It
+        removes itself at the first return from protected code to the application's code, or when the thread has left
+        the handler. If it raises nothing at that return, the handler is left to a later try to interrupt it.
         """
         if event != "return" or not _is_protected(frame):
             return

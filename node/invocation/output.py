@@ -119,6 +119,7 @@ def _copy_event(level: str, event: Mapping[str, Any]) -> None:
     if context.is_replaying:
         raise DropEvent
     with contextlib.suppress(Exception):  # Formatting runs user code.
+        # This structlog processor replaces `exc_info` with the formatted traceback, in the field "exception".
         fields = format_exc_info(None, level, dict(event))
         traceback = fields.pop("exception", "")
         pairs = [f"{name}={value!r}" for name, value in fields.items() if name not in _IMPLIED_FIELDS]
@@ -141,7 +142,8 @@ class LineBuffer:
         The interruption comes from `RETURN_HOOKS`. If the handler is due to be interrupted, they make it receive
         `Interrupted` when this call returns to its code.
         """
-        # Text that may belong to another namespace is kept apart, so that it never joins a line of the attempt's log.
+        # A background thread, such as that of a connection pool, keeps this attempt's context but may work for another
+        # namespace. Its text is not attributable, and has its own key so that it never joins a line of the log.
         key = (context, context.recorder is not None and context.recorder.is_attributable())
         *lines, rest = (self.unfinished.pop(key, "") + text).split("\n")
         if len(rest) >= LINE_MAX_CHARS:
@@ -150,7 +152,8 @@ class LineBuffer:
             self.unfinished[key] = rest
         for line in lines:
             self._emit(context, line)
-        # A handler that prints in a loop is rarely seen outside this call, even if it never completes a line.
+        # A handler that prints in a loop spends most of its time in this call, where the worker does not interrupt it.
+        # The hooks therefore run after every write, even one that completes no line.
         for hook in RETURN_HOOKS:
             hook()
 
@@ -195,12 +198,14 @@ class TaskStream(io.TextIOWrapper):
     """Replaces `sys.stdout` or `sys.stderr`, and formats each line that a handler writes like a log record."""
 
     def __init__(self, stream: TextIO, logger: str, formatter: logging.Formatter) -> None:
+        # This stream has its own buffer for the same file descriptor, which it must never close.
         raw = open(stream.fileno(), "wb", closefd=False)  # noqa: SIM115 - open for the life of the process
         super().__init__(raw, stream.encoding, "backslashreplace", line_buffering=True)
         self._logger = logger
         self._formatter = formatter
         self.lines = LineBuffer(logger, self._write_line)
         self._pid = os.getpid()
+        """The worker's process ID, by which `flush` recognizes a forked child."""
 
     def write(self, text: str, /) -> int:
         """Write text unchanged outside an attempt. Inside one, pass it to `lines`, which writes each line as a record.
@@ -257,6 +262,7 @@ def capture_printed_lines(formatter: logging.Formatter) -> None:
             # A forked child would otherwise repeat the parent's unfinished lines.
             register_at_fork(after_in_child=replacement.lines.unfinished.clear)
             register_at_fork(after_in_child=functools.partial(_reset_buffer, replacement))
+        # The original stream needs the reset too, because a log handler or the application may still write to it.
         register_at_fork(after_in_child=functools.partial(_reset_buffer, getattr(sys, f"__{name}__")))
 
 

@@ -260,10 +260,11 @@ class Body:
         self.main: asyncio.Task[Any] | None = None
         """The branch that runs the function itself, in an async body."""
         self.has_ended = False
+        """Whether the function has ended. A branch that it has left behind then gets `CancelledError` from any call."""
         self.has_seen_cancellation = False
         """Whether the cancellation has been raised in the function. That happens once, so that it can clean up."""
         self.coroutines: weakref.WeakSet[Coroutine[Any, Any, Any]] = weakref.WeakSet()
-        """The calls that may not have been awaited when the attempt unwinds."""
+        """The coroutines of calls. An unwinding closes them, so that Python does not warn about a missing `await`."""
         self._last_coroutine: tuple[int, str] | None = None
         """The identity and description of the latest call, until it is awaited or the function has kept it."""
         self._unawaited_call = ""
@@ -271,6 +272,7 @@ class Body:
         self._polls: Counter[str] = Counter()
         """How often the function has polled each thing since it last waited."""
         self._streams: dict[str, RandomStream] = {}
+        """The random generators that the function has used so far, by kind: "random" or "uuid"."""
         self._new_attribute_reads: list[tuple[Call, AttributeError]] = []
         """The failed reads of attributes that a deploy has added to the class of a recorded error."""
 
@@ -424,9 +426,10 @@ class Body:
 
     def diverge(self, error: DivergenceError) -> NoReturn:
         """Unwind the function, and hold the workflow because its code does not match its journal."""
+        # A branch may be waiting for an object that the body has not created, such as a global `asyncio.Lock` that an
+        # earlier attempt acquired at once. It then omits recorded calls although the code is unchanged, so the wait is
+        # reported instead of the divergence. With `is_idle=False`, only such waits are described.
         if self.loop is not None and (deadlock := self.loop.describe_deadlock(is_idle=False)):
-            # A branch waits for an object of the process, such as a global `asyncio.Lock`,
-            # which an earlier attempt got and this one has not, so that wait is reported as the cause.
             self._hold_deadlocked(deadlock)
         self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
 
@@ -482,6 +485,7 @@ class Body:
         Unless the wait is shielded, the workflow's cancellation interrupts it. That happens only once in a function.
         """
         self.check_active()
+        # A blocking wait registers no callback, so `find_awaited_children` must be told which children can end it.
         self.replay.calls.watch(triggers)
         try:
             while not any(trigger.has_fired for trigger in triggers):
@@ -509,6 +513,8 @@ class Body:
         request = self.replay.early_cancellation
         has_read_signals = bool(self.replay.messages.read_counts)
         if request is not None and (not has_read_signals or request.restarts >= MAX_CANCELLED_RESTARTS):
+            # This delivers the postponed cancellation. The next line raises it, unless the function has already
+            # received it, in which case the restart goes ahead.
             self.block(self.replay.cancellation, is_shielded=True)
             self._check_cancellation()
         raise RestartRequested(arguments)
@@ -615,9 +621,12 @@ class Body:
         arguments = self._identify_arguments(args, converter)
         # These are the tasks whose failure would fail this one, so that reading its outcome also shows theirs.
         dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
+        # The arguments and context variables are copied now, because the body may change them before the call starts.
         if step is None:
             payload: Any = ChildPayload(copy.deepcopy(request), isolate_variables())
         else:
+            # A replay does not run the step again, so the body's variables that it can assign with `nonlocal` are
+            # watched for changes.
             closure = find_variables(step.function, self.handler.function)
             payload = StepPayload(step, encode_json(args), isolate_variables(), closure)
 
@@ -656,7 +665,8 @@ class Body:
         branch tracks the call because an ending must not cancel the calls of a cleanup.
         """
         self.check_active()
-        # A branch whose cancellation has waited for its cleanup must not start new work, but may still compensate.
+        # An ending does not cancel a branch in the middle of its cleanup. Once the cleanup is over, the branch gets its
+        # `CancelledError` here instead of starting new work. A compensation is still allowed.
         if self.loop is not None and not compensates:
             self.loop.branches.raise_if_stop_due()
         try:
@@ -696,7 +706,9 @@ class Body:
         causes = [cause for error in chain for cause in _find_causes(error, self.replay.timers.last_expired)]
         handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
         raised = self.replay.describe_failure(set(causes), handled_at, self._read_random_marks())
-        # Parallel calls may have failed too, although only the first error has reached the function.
+        # Parallel calls may have failed too, although only the first error has reached the function. They are among the
+        # calls that a retry repeats, of which `list_failed` keeps those with an error. If no call has caused the
+        # exception, the failure is the body's own, and no call is blamed for it.
         failed = [*causes, *raised.repeated] if causes else []
         return msgspec.structs.replace(raised, failed_calls=self.replay.calls.list_failed(failed))
 
@@ -734,6 +746,7 @@ class Body:
         handle = start()
         try:
             self.block(handle._call)
+        # An async body, which blocks here on a synchronous step, receives its cancellation as `CancelledError`.
         except (Cancelled, asyncio.CancelledError):
             handle.cancel()
             raise
@@ -779,7 +792,7 @@ class Body:
         """Return a handle for a task ID or an `AddressText`."""
         if type(task) not in (str, AddressText):
             raise TypeError(f"task: got {task!r:.80}, expected a task ID")
-        check_selector(task)
+        check_selector(task)  # This rejects a plain string with `=`, which a peer would take for an address.
         target = str(task)  # The journal encodes only plain strings.
         return ExternalHandle(self, target, ExternalPayload(target, handler))
 
@@ -795,7 +808,10 @@ class Body:
         return self._call_external("find", handler, CallArguments(dict(keys)), payload)
 
     def send_signal(self, recipient: ExternalPayload, signal: SignalDefinition | str, value: Any, key: str) -> Any:
-        """Signal a workflow, or return a coroutine that does so in an async body. `key` must be empty."""
+        """Signal a workflow and return its ID. In an async body, return a coroutine that does so.
+
+        `key` is the idempotency key that the application has passed, and must be empty.
+        """
         if key:
             raise TypeError("key: a signal from the body of a workflow is sent exactly once; omit the idempotency key")
         if not isinstance(signal, str):
@@ -895,11 +911,13 @@ class Body:
         self.check_active()
         recorded = self.replay.messages.find_recorded_reply(position)
         was_accepted = recorded is not None and recorded.rejection is None
-        # A validator must not reject in a replay the reply that the caller has already received.
+        # A validator must not reject in a replay the reply that the caller has already received. With
+        # `is_exact=False`, its objections are ignored, but it may still change the value.
         with restoring(is_exact=False) if was_accepted else contextlib.nullcontext():
             data = converter.encode_result(value, trusts_records=True)
         with self.outside_body():
             stored, size = self.values.store_reply(position, data)
+        # This is raised outside the block above so that the function receives the error.
         if size > REPLY_MAX_BYTES:
             raise ValueError(f"the reply to {converter.name} has {size:,} bytes; the limit is {REPLY_MAX_BYTES:,}")
         self.answer(Replied(position, stored))
@@ -985,11 +1003,12 @@ class Body:
     # --- Sagas ---
 
     def enter_saga(self) -> OpenSaga:
-        """Begin to collect the calls and tasks which the current asyncio task and its children start."""
+        """Open a saga, which collects the calls and branches that the current branch and its descendants start."""
         self.check_active()
         block = self.replay.sagas.enter(self.replay.calls.request_count)
         for stream in self._streams.values():
             stream.follow_seed()  # A saga that a retry runs again may need new random values.
+        # `plan_rewind` uses these marks to tell whether the code has drawn random values since the saga began.
         block.random_marks = self._read_random_marks()
         saga = OpenSaga([], block)
         SAGAS.set((*SAGAS.get(), saga))

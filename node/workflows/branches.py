@@ -123,13 +123,14 @@ class Branch(asyncio.Task[Any]):
             self.cleanup.clear()
 
     def add(self, started: "Branch | Call") -> None:
-        """Note a branch or call that this branch has started. If it is part of a cleanup, no ending cancels it."""
+        """Note a branch or call that this branch has started. No ending cancels one that a cleanup has started."""
         is_cleanup = self.is_cleaning_up or self._is_part_of_cleanup
         if is_cleanup:
             self.cleanup.append(started)
         if isinstance(started, Branch):
             started._is_part_of_cleanup = is_cleanup
-            # A branch that is about to be stopped passes that on, unless it has created the new one for its cleanup.
+            # The new branch inherits a due stop, so that it cannot start work that its creator may no longer start.
+            # A branch that was created for a cleanup must run, and does not inherit it.
             started.is_stop_due = self.is_stop_due and not self.is_cleaning_up
 
     def stop(self, *, spares_children: bool = False) -> None:
@@ -252,11 +253,16 @@ class Branches:
         self.stopping: Branch | None = None
         """The branch that an ending is cancelling at this moment."""
         self.guarded: set[Branch] = set()
-        """The branches that the latest ending has dealt with, while asyncio passes its cancellations on."""
+        """The branches that ignore a cancellation from a stopped branch, because an ending stops them directly.
+
+        `_stop` adds them, and `advance` empties the set once asyncio has passed the cancellations on.
+        """
         self._loop = loop
         self._endings: list[_Ending] = []
         self._ended_count = 0
+        """How many branches have ended, which is the `rank` of the next one to end."""
         self._busy_callbacks = 0
+        """How many callbacks have run while the endings were waiting for the loop to become idle."""
 
     @property
     def current(self) -> Branch | None:
@@ -319,8 +325,9 @@ class Branches:
             return True
         if not is_idle or _can_wake(self.replay):
             return False
-        # No entry can wake the cleanups, which may wait for each other's locks, so they are cancelled too. The ending
-        # with the fewest branches goes first, because it may be nested in the others.
+        # The remaining branches are all in cleanups, no callback is ready, and no journal entry can wake them. They are
+        # deadlocked, for example on each other's locks, so their cleanups are cancelled too. The ending with the fewest
+        # branches goes first, because it may be nested in the others.
         innermost = min(self._endings, key=lambda ending: len(ending.list_branches()))
         innermost.deadlocks += 1
         branches = innermost.list_branches()
@@ -330,8 +337,9 @@ class Branches:
     def _advance_ending(self, ending: _Ending) -> bool:
         """Complete an ending that has no branch left, or else stop those of its branches that are not cleaning up.
 
-        The others are marked with `is_stop_due`, and a later call stops them. The branches and calls that a cleanup in
-        progress has started are left alone. Return whether the ending has completed or has stopped a branch.
+        A branch that is cleaning up is marked with `is_stop_due`, and a later call stops it. The branches and calls
+        that a cleanup in progress has started are left alone, and so are compensations. Return whether the ending has
+        completed or has stopped a branch.
         """
         branches = ending.list_branches()
         # Branches that have survived this many cancellations of their cleanup are abandoned.

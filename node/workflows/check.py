@@ -110,6 +110,7 @@ class _DryBody(Body):
 
         def start_and_note() -> Any:
             handle = start()
+            # The function can never read the result of a compensation, because only the saga receives its handle.
             if isinstance(handle, ChildHandle) and not handle._call.record.compensates:
                 self._handles[handle.id] = handle
             return handle
@@ -189,6 +190,7 @@ def _note_new_decisions(run: DryRun, replay: Replay) -> None:
 def check_arguments(handler: Handler, context: Context) -> str:
     """Return why a handler would not accept the arguments of a task that has not started, or "" if it would."""
     values = RecordedValues(Replay(context.task), context.open_values())
+    # A workflow converts its arguments through its journal, which is empty here. None selects the plain conversion.
     read = functools.partial(values.read_argument, handler.converter) if handler.is_workflow else None
     try:
         problem = prepare_arguments(handler, context, read)
@@ -196,11 +198,15 @@ def check_arguments(handler: Handler, context: Context) -> str:
         return str(error)
     if problem is None:
         return ""
+    # A `Suspend` means that the task would be held, and an error that it would fail.
     return problem.reason if isinstance(problem, Suspend) else problem.message
 
 
 def check_known_arguments(handler: Handler, context: Context) -> str:
-    """Like `check_arguments`, but omit the values that refer to the results of other tasks."""
+    """Like `check_arguments`, but for a task that still waits for the results of other tasks.
+
+    An argument that may refer to such a result is not converted, because its value is not known yet.
+    """
     attempt = context.assignment
     converter = handler.converter
     store = context.open_values()

@@ -41,9 +41,11 @@ class ChildSubmitter:
         self.delayed_until_ms: int | None = None
         """The Unix time until which the queued children wait for capacity."""
         self.delay_reason = ""
+        """The cluster's explanation of that delay, which is shown to operators."""
         self._replay = replay
         self._journal = journal
         self._batch_size = BATCH_RECORDS
+        """The most children in the next write. A rejected batch halves it, and a committed one doubles it again."""
 
     @property
     def is_waiting(self) -> bool:

@@ -44,7 +44,8 @@ def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> li
     workflow = inspect.unwrap(workflow)
     if not getattr(step, "__closure__", None):
         return []
-    # The frames above `call_interruptibly` are those of the worker, whose variables outlive a replay.
+    # The worker enters the body through `call_interruptibly`, so the search stops there. The frames further out are
+    # those of the worker, whose variables outlive a replay.
     callers = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe(1)))
     scopes = list(itertools.takewhile(lambda code: code.co_name != "call_interruptibly", callers))
     if isinstance(workflow, FunctionType):  # In another branch, the workflow function is not on the stack.

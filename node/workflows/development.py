@@ -41,7 +41,10 @@ def _list_arguments(step: Handler, context: Context) -> Iterator[Argument]:
 
 
 def _has_changed(argument: Argument, before: bytes | None) -> bool:
-    """Compare an argument with `before`, its encoding from before the step. If that is None, return False."""
+    """Return whether an argument differs from `before`, its encoding from before the step.
+
+    `before` is None if the argument could not be encoded then. No change can be detected in that case.
+    """
     if before in (None, _encode(argument)):
         return False
     try:  # An encoder that encrypts gives another text for the same value.

@@ -101,7 +101,10 @@ class Driver:
         self.children = ChildSubmitter(replay, self.journal)
         self.external = ExternalCaller(replay, self.journal)
         self.forces_replay = False
-        """Whether to end the attempt without caching as soon as a step has been recorded."""
+        """Whether to end the attempt without caching once a step's outcome is recorded and no step is running.
+
+        Only the fixture and the simulator set it. The replay that follows exposes code that is not deterministic.
+        """
         self.wanted_signal = ""
         """The signal for whose backlog the function waits in the middle of its code, if any."""
         self.final_write: FinalWrite | None = None
@@ -116,11 +119,18 @@ class Driver:
         self._context = context
         self._report = report
         self._has_rejected_step = False
+        """Whether a step has assigned a variable of the body. The attempt then ends, so that a replay restores it."""
         self._final_records: Sequence[Record] | None = None
-        """None until the function has ended. Then it has the `Raised` record, unless it has returned or restarted."""
+        """The records to write last, or None until the function has ended.
+
+        It has the `Raised` record after a failure or a cancellation, and is empty after a return or a restart.
+        """
         self._has_result = False
+        """Whether the function has returned. This tells a return from a restart, as neither has final records."""
         self._has_sent_final_records = False
+        """Whether the last write of the ended function has been created, or has been left in `final_write`."""
         self._reported_ignored: set[TaskId] = set()
+        """The children with an unread outcome that `_report_ignored` has already reported in a committed write."""
 
     @property
     def status(self) -> WorkflowStatus:
@@ -165,8 +175,9 @@ class Driver:
     def on_function_ended(self, records: Sequence[Record], *, has_result: bool) -> None:
         """Begin to write what the function has left behind, and discard the outcomes of its running steps.
 
-        `records` has the `Raised` record after a failure or a cancellation, and is otherwise empty. With it, only the
-        detached tasks are still submitted. `has_result` is true if the function has returned.
+        After a failure or a cancellation, `records` has the `Raised` record. The queued children are then dropped, and
+        only the detached tasks are still submitted. After a return or a restart, `records` is empty, and `has_result`
+        is true only for the return.
         """
         self._final_records = records
         self._has_result = has_result
@@ -238,6 +249,8 @@ class Driver:
         # `room` already counts the records of steps and timers, because they are in the write buffer, so 0 is enough
         # for them. The record of a child or an external call is not in the buffer, and needs one more place.
         needed_room = 1 if self._calls.has_queued_requests else 0
+        # A queued step may have its record in the journal already, for example if this is a retry. It must still not
+        # start if the journal is at its limit, because its outcome needs another entry.
         if room < needed_room or (self._calls.queued_steps and not self.journal.page.room):
             return Blocker.JOURNAL_FULL
         if self.journal.page.is_draining:
@@ -252,7 +265,10 @@ class Driver:
         return Blocker.HANDOVER if is_old or self.steps.has_withdrawn_step else None
 
     def _start_call(self) -> Action | None:
-        """Start the oldest external call if it need not wait, and otherwise the queued steps."""
+        """Start the oldest external call if it need not wait, and otherwise the queued steps.
+
+        `must_wait` holds back a call that may be a reaction to the cancellation of a step which is still running.
+        """
         external = self._calls.queued_external
         if external and not self.steps.must_wait([external[0]]) and (action := self.external.start()):
             return action
@@ -288,6 +304,8 @@ class Driver:
         if isinstance(record, CallCancelled):
             # A running child stops only when this record is committed. A cancelled timer has nothing to stop.
             return self._calls.by_id[record.call].record.kind != "timer"
+        # `Ended` is the outcome of a step, which a crash would otherwise run again. `Patched` is a decision of
+        # `quorate.patched`, which must be committed before any step acts on it.
         return isinstance(record, Ended | Patched)
 
     # --- After the function has ended ---
@@ -348,7 +366,8 @@ class Driver:
 
     def _has_unreported_changes(self) -> bool:
         """Return whether a function that has returned or restarted has left anything that the cluster needs."""
-        # Only a replay needs the types of values, and none follows unless the function has failed.
+        # A "types" observation is not worth a write. Only a replay reads it, and this journal is not replayed after a
+        # return or a restart.
         if any(not isinstance(record, Observed) or record.kind != "types" for record in self._write_buffer.records):
             return True
         status = self.status
@@ -402,7 +421,7 @@ class Driver:
             return self.journal.write(waits)
         has_queued_requests = self._calls.has_queued_requests
         if blocker is Blocker.HANDOVER and (self._calls.queued_steps or has_queued_requests):
-            return self._suspend(0, HANDOVER)
+            return self._suspend(0, HANDOVER)  # A wake time in the past makes the workflow ready again at once.
         # A compensation has failed, so the workflow is held for an operator. That is put off while calls wait for
         # capacity, because a held workflow does not wake by itself and would not submit them.
         if self._report.interventions and not has_queued_requests:
@@ -438,7 +457,7 @@ class Driver:
         return min([each for each in times if each is not None], default=None)
 
     def _describe_wait(self) -> str:
-        """List the events that can continue the function for an operator, or return "" if there is none."""
+        """Describe to an operator which events can continue the function, or return "" if none can."""
         timers = self._replay.timers
         alternatives = self._replay.messages.describe_waits()
         if children := self._calls.list_unfinished_children():

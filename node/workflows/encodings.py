@@ -61,7 +61,8 @@ class _Encoding:
         if recorded is _UNDECODABLE or not is_same_value(recorded, current.decode(codec)):
             return False
         # If encoding the recorded value gives the recorded text again, the encoder is deterministic. The two texts then
-        # differ because of something that `==` ignores, so the values are not the same.
+        # differ because of something that `==` ignores, so the values are not the same. If it gives yet another text,
+        # as an encoder that encrypts does, different texts prove nothing, and the equal values decide.
         try:
             with restoring():
                 return encode_json(convert_named("", codec.encode, recorded, True)) != self.text
@@ -70,7 +71,11 @@ class _Encoding:
 
 
 class RecordedEncodings:
-    """The encodings in one journal. `attach` adds JSON data to a record."""
+    """The encodings in one journal.
+
+    `attach` returns a copy of a record with the given JSON data as its value, and puts large data into blobs. `store`
+    reads such a value back.
+    """
 
     def __init__(
         self, observations: Observations, store: ValueStore, attach: Callable[[Observed, Any], Observed]
@@ -79,6 +84,7 @@ class RecordedEncodings:
         self._store = store
         self._attach = attach
         self._records: dict[str, _Records] = {}
+        """The records of each parameter, by the names of its converter and argument. They are loaded on first use."""
 
     def stabilize(self, converter: Converter, arguments: Any) -> Any:
         """Return the JSON arguments of a call as the first run encoded them. Record those of a new call."""
@@ -88,7 +94,11 @@ class RecordedEncodings:
         return stable
 
     def _claim(self, parameter: str, argument: Argument) -> Any:
-        """Use up the oldest record with the value of an argument, or add one. Return the recorded encoding."""
+        """Return the encoding that the journal has for the value of an argument, and record it if there is none.
+
+        A record serves one call only. If a body passes the same secret twice, the journal has two ciphertexts, and a
+        replay gives the older one to the first call and the newer one to the second.
+        """
         if parameter not in self._records:
             self._records[parameter] = self._load(parameter)
         records = self._records[parameter]

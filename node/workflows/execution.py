@@ -106,9 +106,9 @@ class Execution:
         self.attempt_outcome: AttemptOutcome | None = None
         """The outcome of the latest attempt that has ended."""
         self.replayed = self.driver.journal.page.seen
-        """The number of entries that had been processed before this execution started."""
+        """How many entries earlier attempts had processed when this execution started. It has to replay them."""
         self.replay_ms: int | None = None
-        """How long it took to repeat them. None until then, and if there were none."""
+        """How long the replay of those entries took. It is None until that is over, and if `replayed` is 0."""
         self.thread: int | None = None
         """The thread that is in `run`."""
         self._inbox: deque[Event] = deque()
@@ -123,6 +123,7 @@ class Execution:
         self._has_body_run = False
         """Whether the body has run since `work` last looked at its variables."""
         self._steps: dict[Call, StepRun] = {}
+        """The steps that the host has been given, until their `StepEnded` event has been handled."""
         self._watch = VariableWatch()
         self._buffer: EffectBuffer | None = None
         """Builds the tasks of the children."""
@@ -258,7 +259,7 @@ class Execution:
 
     def stop_steps(self) -> Generator[Wait, None, None]:
         """Clean up after the function has ended: cancel the steps that are still running, and wait for them."""
-        self._unwinder.close()
+        self._unwinder.close()  # This restores the thread's trace function, if an unwinding has replaced it.
         self._watch = VariableWatch()  # The variables of the body no longer matter.
         self._cancel_steps(list(self._steps))
         while self._steps and not self._is_evicted:
@@ -347,7 +348,11 @@ class Execution:
     # --- Attempts ---
 
     def _open_attempt(self) -> contextvars.Context:
-        """Enter the middleware. It gets its own context variables, because the function may outlive the attempt."""
+        """Enter the attempt's middleware, and return the context variables as the middleware has set them.
+
+        The middleware does not share its variables with the body, because a cached function outlives the attempt.
+        `run` gives the body a copy of those of the execution's first attempt.
+        """
         variables = self._worker_variables.copy()
         stack = contextlib.ExitStack()
         for middleware in self.context.hooks.attempt_middleware:

@@ -57,7 +57,10 @@ class ExternalCaller:
         self._replay = replay
         self._journal = journal
         self._ended_target = ""
-        """The latest target that has ended between its lookup and the write."""
+        """The ID of the latest target that has ended between its lookup and the write of the signal.
+
+        `_on_answer` repeats the lookup after such a rejection, and uses this ID to do so only once for the same task.
+        """
 
     def start(self) -> Action | None:
         """Stage the oldest call, or return None if it has to wait. A cancelled call never waits."""
@@ -66,7 +69,7 @@ class ExternalCaller:
             return None
         self.delayed_until_ms = None
         if not call.is_cancelled and self._may_target_queued_task(call):
-            return None
+            return None  # The target must be submitted first, or the lookup would not find it.
         # The record of the call must not overtake the buffered ones.
         return StageExternal(call) if self._journal.can_write_all else self._journal.write()
 

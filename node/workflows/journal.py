@@ -169,7 +169,7 @@ class JournalClient:
         return self._follow(self.prepare(records))
 
     def write_ignored(self, children: Sequence[TaskId], on_answer: OnAnswer) -> Action:
-        """Write the write buffer, and report children whose outcome the function will never read."""
+        """Write the oldest buffered records, and report the children whose outcome the function will never read."""
         request = self.prepare((), on_answer=on_answer)
         assert isinstance(request.message, AppendJournal)
         request.message = replace(request.message, ignored=tuple(children))
@@ -242,6 +242,8 @@ class JournalClient:
             return
         error = to_error(response)
         if isinstance(error, OperationTimeoutError):
+            # The reason "unknown" means that the write may have been applied. Any other is a transient rejection, such
+            # as "no_quorum".
             request.may_be_applied |= error.reason == "unknown"
             request.send_at_ms = self._context.elapsed_ms + RESEND_MS
             request.is_resend = True

@@ -64,6 +64,7 @@ class _Future(asyncio.Future[Any]):
         return self._number
 
     def __await__(self) -> Generator[Any, None, Any]:
+        # `observe` returns the branch that is about to wait, and notes whether it is still handling a cancellation.
         branch = self._branches.observe()
         try:
             return (yield from super().__await__())
@@ -73,7 +74,7 @@ class _Future(asyncio.Future[Any]):
             # which a `TaskGroup`, for example, would replace with the errors that it has so far.
             if loop.is_closing:
                 raise Unwind from None
-            loop.check_cancelled_wait(self)
+            loop.check_cancelled_wait(self)  # This raises `Unwind` if the workflow must be held.
             if branch is not None:
                 branch.on_cancelled(error)
             raise
@@ -87,22 +88,27 @@ class _Loop:
     ) -> None:
         self.waits = WaitWatch(workflow)
         self._hold = hold
+        """Holds the workflow as deadlocked, with the given reason, by raising `Unwind`."""
         self.workflow = workflow
         """The body, for `quorate.as_completed`, which has no other way to find it from a list of coroutines."""
         self.ready: deque[asyncio.Handle] = deque()
         self._loop: Any = self
+        """This object, typed as `Any` so that it can be passed where asyncio expects a complete event loop."""
         self.branches = Branches(self._loop, replay)
         self._replay = replay
         self._start_timer = start_timer
         self._numbers = itertools.count()
+        """Numbers the futures and branches. The number is their hash, which is thus the same in every replay."""
         self._timers: dict[int, Call] = {}
         """The durable timer of each `TimerHandle`, by the `id` of the handle."""
         self._endless_timers: set[int] = set()
         """The waits such as `sleep(math.inf)`, which only a cancellation is meant to end."""
         self._thread: int | None = None
+        """The ID of the thread that is running the loop, or None while the loop has no thread."""
         self._generators: weakref.WeakKeyDictionary[AsyncGenerator[Any, Any], None] = weakref.WeakKeyDictionary()
         """The async generators that have started, in that order."""
         self.is_closing = False
+        """Whether `close` has begun. From then on, a cancelled wait raises `Unwind`."""
         self._thread_hooks: Any = ()
         """The hooks for async generators that the current thread had before it ran this loop."""
 
@@ -211,6 +217,7 @@ class _Loop:
         """Start to close the open async generators, as `asyncio.run` does. Return whether there were any."""
         started: list[Any] = list(self._generators)
         self._generators.clear()
+        # A generator without a frame has finished. A running one is in use by a branch, so `aclose` would fail.
         suspended = [each for each in started if each.ag_frame is not None and not each.ag_running]
         for generator in suspended:
             self.finalize_generator(generator)

@@ -88,7 +88,7 @@ class Race:
         while arrived := [signal for signal in self._signals if self._has_unread(signal)]:
             signal = min(arrived, key=self._find_position)
             position = self._find_position(signal)
-            if self._ended and self._ended[0][0] <= position:
+            if self._ended and self._ended[0][0] <= position:  # A call or future has completed no later, and wins.
                 return None
             # Skipping an invalid value gives the signal a later position, so the race must then be decided again.
             if self._has_value(signal) and self._find_position(signal) == position:

@@ -46,7 +46,8 @@ def run_function(execution: Execution) -> Main:
     context = execution.context
     body = context.workflow
     assert isinstance(body, Body)
-    # The journal needs an ordinary attempt with a fencing token, which one that runs without a quorum lacks.
+    # Only an ordinary attempt with a fencing token can write a journal. In the phase "failure", the attempt runs a
+    # task's `on_failure` handler. An attempt that runs without a quorum has a `fence` of 0.
     if context.phase == "failure" or not context.fence:
         problem = f"the workflow {body.handler.name} cannot run as a failure handler or without a quorum"
         return Failed(TaskError("BadArguments", problem), retry_override="fail")
@@ -122,8 +123,8 @@ def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
 
 
 def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, BaseException | None]]:
-    """Run the function to its end. Return its value or its exception."""
-    adopt_locals()
+    """Run the function to its end. Return its value or its exception, which may be an `Unwind`."""
+    adopt_locals()  # This makes asgiref's values, such as Django's time zone, visible on this thread.
     body.is_in_body = True
     try:
         value = call_interruptibly(context, body.handler.function, *body.handler.bind(context.args))
@@ -132,8 +133,10 @@ def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, Base
             return (yield from _run_loop(body, context, value)), None
         body.check_awaited()
     except BaseException as exception:  # noqa: BLE001 - it becomes the outcome
-        traceback.clear_frames(exception.__traceback__)  # Open generators must not clean up outside the workflow.
-        if body.execution.outcome is not None:  # An unwinding may have raised a whole chain of exceptions.
+        # Clearing the frames closes their open generators now. The garbage collector would run the `finally` blocks
+        # of these generators outside the workflow, where a step is an ordinary function and takes effect.
+        traceback.clear_frames(exception.__traceback__)
+        if body.execution.outcome is not None:  # In an unwinding, clear the frames of the chained exceptions too.
             release_frames(exception)
         return None, exception
     finally:
@@ -219,15 +222,19 @@ def _skip_rest(body: Body, how: str) -> None:
     """
     body.execution.check_active()
     with body.outside_body():
-        body.check_reads()
+        body.check_reads()  # Changed code that has drawn other random values, for example, is a divergence too.
         body.replay.finish(how)
 
 
 def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> Main:
-    """Turn the value or the exception with which the function has ended into an outcome."""
+    """Turn the value or the exception with which the function has ended into an outcome.
+
+    Three calls can raise `Unwind` instead. `check_active` does so if the attempt already has an outcome or must stop,
+    even if the function has caught an earlier `Unwind`. `check_error` and `_skip_rest` do so to hold the workflow.
+    """
     body.execution.check_active()
     if exception is not None:
-        body.check_error(exception)
+        body.check_error(exception)  # This holds the workflow if the cause is an object of another event loop.
         # The reported traceback begins in the application's code. `with_traceback` is taken from `BaseException`,
         # because the exception's class may override it.
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
@@ -279,7 +286,11 @@ def _accept_cancellation(body: Body) -> Main:
 
 
 def _describe_missing_child(body: Body) -> TaskError | None:
-    """Return the error of a workflow that would otherwise succeed although one of its tasks does not exist."""
+    """Return the error that fails a workflow because the cluster has rejected one of its children, or None.
+
+    The workflow would otherwise succeed or restart without a part of its work. `find_missing_child` decides which
+    rejections count.
+    """
     ended = body.execution.driver.missing_child
     if ended is None or ended.error is None:
         return None

@@ -92,9 +92,11 @@ class StepScheduler:
         self._asked_to_stop: set[Call] = set()
         """The running steps that the host has been asked to cancel or withdraw."""
         self._timed_out: set[Call] = set()
+        """The running steps that have exceeded their timeout, but have not stopped yet."""
         self._first_async_steps: Sequence[Call] = ()
         """The first async steps that this attempt has started. See `is_suspect`."""
         self._synchronous: Call | None = None
+        """The running synchronous step, which may still be waiting for a thread."""
         self._synchronous_started_ms = 0
         """The time in the attempt at which the running synchronous step was started."""
         self._outcomes: deque[tuple[Call, AttemptOutcome]] = deque()
@@ -130,7 +132,8 @@ class StepScheduler:
         """Return the time that the attempt needs after its next write, or 0 if its own timeout is enough.
 
         That is the longest timeout that a running or queued step declares, where "no limit" counts as `MAX_MS`. A step
-        that has been told to stop needs `STOP_MS`.
+        that has been told to stop needs `STOP_MS`. One that declares no timeout (None) uses that of the attempt, and
+        so needs no extra time.
         """
         longest_ms = STOP_MS if self._timed_out or self.is_cancelled_step_running else 0
         for call in itertools.chain(self.running, self._replay.calls.queued_steps.values()):
@@ -280,20 +283,20 @@ class StepScheduler:
         """Write the outcomes that have arrived, if any.
 
         The cluster can reject side effects and large values, for example because of a quota. An outcome that has them
-        gets a write of its own, so that the rejection concerns only its step.
+        gets a write of its own, so that the rejection concerns only its step. Other outcomes share a write.
         """
         journal = self._journal
         while self._outcomes:
             call, outcome = self._outcomes[0]
             self.has_recorded_outcome = True
             if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects or find_blobs(outcome.result)):
-                if not journal.can_write_all:
+                if not journal.can_write_all:  # The outcome must not overtake the buffered records, which go first.
                     return journal.write()
                 self._outcomes.popleft()
                 on_answer = partial(self._on_effects_answered, call, outcome)
                 journal.prepare([Ended(call.id, outcome.result)], outcome.staged, outcome.effects, on_answer)
-                return journal.synchronize()
-            if not self._queue_outcome(call, outcome):
+                return journal.synchronize()  # This sends the prepared write.
+            if not self._queue_outcome(call, outcome):  # The step was interrupted, and has no outcome to record.
                 return EndAttempt(outcome)
             self._outcomes.popleft()
             journal.must_flush = True
@@ -313,6 +316,7 @@ class StepScheduler:
         values += [task.signal.value for task in outcome.staged if task.signal is not None]
         if rejection.reason == "delayed" and not any(map(find_blobs, values)):
             call.payload = call.payload._replace(delayed_outcome=outcome)
+        # The delay starts at twice `CAPACITY_DELAY_MS`, and doubles with each earlier try of the step.
         doublings = 1 + min(len(call.tries), 10)
         delay_ms = min(CAPACITY_DELAY_MS * 2**doublings, STEP_DELAY_MAX_MS)
         self._outcomes.appendleft((call, Snoozed(delay_ms)))
@@ -339,6 +343,7 @@ class StepScheduler:
 
 def _has_hung_attempt(call: Call) -> bool:
     """Return whether a whole attempt has timed out inside this step, as happens if the step holds the GIL."""
+    # A `TimedOut` entry that names a call is the step's own timeout. One for the whole attempt names no call.
     if call.timeout is None or call.timeout.call is not None:
         return False
     # The stack is the text of a traceback, in which each frame's line ends with the name of its function.

@@ -20,9 +20,11 @@ class Unwinder:
 
     def __init__(self) -> None:
         self._count = 0
+        """The number of exceptions that have been created since the latest `close`."""
         self._last: Unwind | None = None
+        """The latest exception, once `_count` has reached `UNWIND_PATIENCE`. Its traceback shows who has caught it."""
         self._catcher: FrameType | None = None
-        """The frame that has caught the exception before `_last`."""
+        """The frame that has caught the last exception but one. If it catches `_last` too, it is in a loop."""
         self._trace: Any = None
         """The trace function that the thread had, such as that of a debugger."""
 
@@ -58,7 +60,11 @@ class Unwinder:
 
 
 def release_frames(error: BaseException) -> None:
-    """Close the generators that the unwound frames have left open, which would later clean up outside the workflow."""
+    """Close the generators that the unwound frames have left open, which would later clean up outside the workflow.
+
+    Clearing a frame drops its local variables, and Python closes a generator that loses its last reference. Chained
+    and grouped exceptions keep frames alive too.
+    """
     errors = [error]
     seen: set[int] = set()
     while errors:

@@ -243,7 +243,7 @@ class RecordedValues:
                 return value, source
         try:
             with restoring(validated=self.validated):
-                form = convert_named(name, codec.encode, value, True)
+                form = convert_named(name, codec.encode, value, True)  # `True` allows references in the value.
         except ConversionError as error:
             # The value has no JSON form, as with a secret, so each replay must convert the original data again. That is
             # safe only if a second conversion gives the same value.
@@ -316,6 +316,7 @@ class RecordedValues:
         """
         if type(value) in SCALARS or self._find(_identify_types(source)):
             return
+        # Tagged data, such as a tagged `Decimal`, already had its types when the earlier attempt read it.
         if not ValueTypes(value).is_plain and TAG_BYTES not in encode_json(data):
             problem = "the plain JSON that the workflow saw would become another type"
             raise DivergenceError(f"the code can no longer convert {subject}: {problem}")
@@ -333,7 +334,7 @@ class RecordedValues:
         """Record a value with the defaults of its new fields, so that a generated default stays the same."""
         try:
             with restoring():
-                form = convert_named("", codec.encode, value, True)
+                form = convert_named("", codec.encode, value, True)  # `True` allows references in the value.
         except ConversionError as error:
             raise DivergenceError(f"the defaults of the new fields in {subject} cannot be recorded: {error}") from None
         # For an argument or signal, `_restore` takes the first record as the oldest form. The original data is recorded
@@ -354,9 +355,11 @@ class RandomStream:
     def __init__(self, replay: Replay, kind: Literal["random", "uuid"]) -> None:
         self.generator = Random(replay.sagas.random_seed + kind.encode())
         self._seed = replay.sagas.random_seed
+        """The seed in use, by which `follow_seed` notices that a retry has changed it."""
         self._replay = replay
         self._kind = kind
         self._mark = self.read_mark()
+        """How far the generator had advanced at the latest `check`."""
 
     def follow_seed(self) -> None:
         """Begin a new sequence if a retry has changed the seed. The code may hold the generator, so it is kept."""

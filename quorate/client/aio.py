@@ -62,7 +62,8 @@ class AsyncSubmitter:
         request = build_task_request(handler, args, kwargs, self._options)
         core = self._client._core
         if (pipeline := find_pipeline(is_async=True)) is not None:
-            # The caller is already on the client's event loop, so the pipeline can use the core directly.
+            # The pipeline takes two functions through which it uses the core: one runs an operation that may wait, and
+            # the other calls a function that never waits. Both do so directly, because this is the client's event loop.
             pending = await pipeline.submit_async(core, lambda operation: operation(core), operator.call, request)
             return cast("AsyncHandle[Any]", AsyncHandle._for_pipeline(core, pending))
         return (await self._client._submit([request]))[0]
@@ -156,7 +157,8 @@ class AsyncClient(
     def _start(self, timeout_s: float, connect_s: float) -> None:
         backend = AsyncioBackend(self._settings)
         core = ClientCore(backend, self._settings, timeout_s, connect_s)
-        # Discovery would otherwise keep the connections of a discarded client open for as long as the loop runs.
+        # If the application discards the client without closing it, `is_abandoned` ends the background discovery of
+        # peers. That task would otherwise keep the connections open for as long as the event loop runs.
         weakref.finalize(core, setattr, backend, "is_abandoned", True)
         AsyncResources.__init__(self, core)
         AsyncSubmitter.__init__(self, self, {})

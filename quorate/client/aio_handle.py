@@ -38,7 +38,8 @@ class _InfoFuture(asyncio.Future[TaskInfo]):
 
     def add_done_callback(self, fn: Callable[[Self], object], /, *, context: Context | None = None) -> None:
         """Add a callback, and make the client keep this future alive until it is done or has no callback left."""
-        # `context or copy_context()` would replace an empty context, and its task would lose the variables it sets.
+        # An empty `Context` is falsy, so `context or copy_context()` would replace it. An asyncio task that waits for
+        # this future would then resume in the wrong context, and lose the context variables that it sets.
         super().add_done_callback(fn, context=copy_context() if context is None else context)
         self._callback_count += 1
         if not self.done():
@@ -163,7 +164,8 @@ class AsyncHandle(HandleBase[R]):
 
     async def _wait(self, timeout: float | None) -> TaskInfo:
         """Return the finished task, from the cache, a request of its own or a shared poll."""
-        # A cached failure may be outdated, because any process can retry the task.
+        # A cached failure may be outdated, because any process can retry the task. The test in parentheses skips
+        # the check for a handle that has neither an outcome nor a future of its own yet.
         if (self._ended_info or self._future) and self._has_unconfirmed_failure(self._core):
             await self._call(lambda core, _: self._confirm_failure(core, timeout))
         limit = asyncio.timeout(timeout)
@@ -172,6 +174,7 @@ class AsyncHandle(HandleBase[R]):
                 await self._await_id()
                 if self._can_wait_directly(timeout):
                     self._ended_info = await self._core.wait_directly(self.id, None, is_submitter=bool(self.key))
+                # `wait_directly` returns None if the caller has to use the shared poll after all.
                 if self._ended_info:
                     return self._ended_info
                 # All callers of this handle share the future, so one caller's cancellation must not cancel it.

@@ -109,7 +109,8 @@ class HandleBase(HasOutput[R]):
         self._address = ""
         """If the task was found by a key, the address that requests use instead of its ID.
 
-        The idempotency key of a request to an address also applies to later runs of the workflow.
+        A request to an address that is repeated with the same idempotency key is recognized as a duplicate, even if a
+        later run of the workflow has the unique key by then.
         """
         self._converter = converter
         self._ended_info: TaskInfo | None = None
@@ -153,6 +154,7 @@ class HandleBase(HasOutput[R]):
         """Create the handle of a pipelined task, which has no ID yet."""
         handle = cls(client, "", pending.request["key"], find_converter(pending.request))
         handle._pipelined_task = pending
+        # The list is shared, not copied, so the batch also includes the handles that the pipeline creates later.
         handle._batch = pending.siblings
         pending.siblings.append(weakref.ref(handle))
         return handle
@@ -197,8 +199,8 @@ class HandleBase(HasOutput[R]):
     def _find_details(self, core: ClientCore) -> TaskInfo | None:
         """Return the cached finished task, or None if the caller must request the task from the cluster.
 
-        That is also necessary if a peer has pushed the result without its large arguments. A closed client cannot
-        request anything, so it returns such an incomplete task.
+        The result is None if no outcome is cached, or if the cached task is incomplete because a peer has pushed it
+        without its large arguments. A closed client cannot request anything, so it returns the incomplete task.
         """
         ended = self._find_ended()
         lacks_args = ended is not None and ended.state is State.SUCCEEDED and ended.args is None
@@ -227,6 +229,7 @@ class HandleBase(HasOutput[R]):
         limit_s = None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)  # Even `result(0)` needs this read.
         with suppress(NotFoundError):  # A task that has left the history cannot be retried.
             async with core.backend.timeout(limit_s):
+                # `_id` comes first, because the `id` of a transactional handle is that of its submission.
                 self._refresh_cache(await core.transport.call(GET, self._id or self.id))
 
     def _needs_watch(self) -> bool:

@@ -132,7 +132,10 @@ class ClientCore:
                 await waiter.close()
 
     def list_middleware(self) -> Sequence[Hook]:
-        """Return the submit middleware, outermost first. One that is both passed and declared appears once."""
+        """Return the submit middleware, outermost first: the client's, the Django project's, and the process's.
+
+        A hook that was passed to the client and is also declared by the Django project appears only once.
+        """
         hooks = [*self.middleware]
         for find in MIDDLEWARE_FINDERS:
             hooks += [hook for hook in find() if hook not in hooks]
@@ -183,10 +186,11 @@ class ClientCore:
         return await send_with_blobs(self.transport, prepared.blobs, partial(self._submit_many, prepared, is_atomic))
 
     async def _submit_many(self, prepared: PreparedTasks, is_atomic: bool) -> list[str]:
-        """Submit tasks in one atomic request if that is wanted and they fit, and otherwise as a stream."""
+        """Submit tasks in one atomic request if `is_atomic` is set and they fit, and otherwise in several batches."""
         if is_atomic and 0 < len(prepared.bodies) <= MAX_BATCH_SIZE:
             body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
             if len(body) <= MAX_BATCH_BYTES:
+                # The namespace only routes the request, and a wait of 0.0 s returns once the tasks are accepted.
                 response = await self.transport.send(build_submission(body, namespace_of(prepared.tasks[0]), 0.0))
                 return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
         return await self._submit_stream(prepared)
@@ -201,13 +205,14 @@ class ClientCore:
         for offset in range(0, len(prepared.tasks), STREAM_BATCH_SIZE):
             tasks = prepared.tasks[offset : offset + STREAM_BATCH_SIZE]
             bodies = prepared.bodies[offset : offset + STREAM_BATCH_SIZE]
-            # A task can name another by its `ref`, which the cluster resolves only within one request.
+            # A task can name another by its `ref`, which the cluster resolves only within one request. References to
+            # the tasks of earlier batches are therefore replaced with their IDs.
             if ids_by_ref:
                 bodies = [resolve_refs(body, ids_by_ref) for body in bodies]
-            positions = itertools.count(offset)
-            accepted = await self._submit_by_shard(list(map(Submission, tasks, bodies, positions)))
-            ids_by_ref |= {task["ref"]: found for task, found in zip(tasks, accepted, strict=True) if task.get("ref")}
-            ids += accepted
+            positions = itertools.count(offset)  # Each submission records its index in the caller's whole input.
+            batch_ids = await self._submit_by_shard(list(map(Submission, tasks, bodies, positions)))
+            ids_by_ref |= {task["ref"]: id_ for task, id_ in zip(tasks, batch_ids, strict=True) if task.get("ref")}
+            ids += batch_ids
         return ids
 
     async def _submit_by_shard(self, submissions: Sequence[Submission]) -> list[str]:
@@ -292,7 +297,8 @@ class ClientCore:
         A stale read is cheaper, because the peer answers from its own state without consulting a quorum. For any other
         answer, this returns None and the caller makes a linearizable read. A failure may be outdated, because the task
         may have been retried. A task with `partition` options may also have run on the other side of a partition, with
-        another result. And a lagging peer may not know yet that the task exists, or that it was purged.
+        another result. A lagging peer may not know yet that the task exists, which gives `NotFoundError`, or that it
+        was purged, which is why a success counts only if the peer's state is recent.
         """
         query = {"wait": format_seconds(REPLICA_POLL_S), "consistency": "stale"}
         try:

@@ -81,16 +81,16 @@ def configure(endpoints: str | Sequence[str] | None = None, **options: Unpack[Cl
 
 
 def find_client() -> tuple[Client, Mapping[str, str]]:
-    """Return the default client, and the fields that it adds to a task request that lacks them.
+    """Return the default client, and the default values for the fields of its task requests.
 
-    `configure` describes the order of the sources. Only Django's settings provide such fields.
+    `configure` describes the order of the sources. Only Django's settings provide a default value, the namespace.
     """
     if simulated_clusters:
         return simulated_clusters[-1], {}
     if _configured is not None:
         return find_test_client() or _configured, {}
     if (from_django := _find_django_client()) is not None:
-        return from_django
+        return from_django  # During a test, Django's backend has already substituted the test client.
     if (simulated := find_test_client()) is not None:
         return simulated, {}
     return _create_client(*find_default_endpoints(os.environ)), {}
@@ -140,15 +140,18 @@ def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
 
 
 def find_blocking_client() -> tuple[Client, Mapping[str, str]]:
-    """Like `find_client`, but raise `RuntimeError` if a blocking call would keep the peer from answering it."""
-    client, fields = find_client()
+    """Like `find_client`, but raise `RuntimeError` if the caller is on the event loop of the client's embedded peer.
+
+    A blocking call would stop that loop, so the peer could never answer it.
+    """
+    client, defaults = find_client()
     for peer in tuple(EMBEDDED_PEERS):
         if peer.loop and peer.loop is asyncio._get_running_loop() and peer.endpoints[0] in client.endpoints:
             raise RuntimeError(
                 "a blocking call would stop the embedded peer, which runs on this event loop; use "
                 "`await f.asubmit(...)` or `f.ahandle(id)` instead"
             )
-    return client, fields
+    return client, defaults
 
 
 def find_implicit_transactions() -> ImplicitTransactions | None:
@@ -162,20 +165,27 @@ def _choose_transactions(request: Mapping[str, Any]) -> ImplicitTransactions | N
 
 
 def submit(request: Mapping[str, Any]) -> Handle[Any]:
-    """Implement `f.submit` outside a handler."""
-    client, fields = find_blocking_client()
-    if (implicit := _choose_transactions(request)) is not None:
-        return TransactionalHandle.submit(*implicit.locate(), {**fields, **request}, implicit)
-    return client.submit({**fields, **request})
+    """Implement `f.submit` outside a handler.
+
+    If a framework such as Django makes submissions transactional, write the task as a row in the caller's database
+    transaction, for a relay to deliver. Otherwise, send it to the cluster.
+    """
+    client, defaults = find_blocking_client()
+    if (framework := _choose_transactions(request)) is not None:
+        # `locate` returns the relay and the calling thread's transaction.
+        return TransactionalHandle.submit(*framework.locate(), {**defaults, **request}, framework)
+    return client.submit({**defaults, **request})
 
 
 async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
     """Implement `f.asubmit` outside a handler: in the caller's transaction, through its pipeline, or directly."""
-    client, fields = find_client()
+    client, defaults = find_client()
     runner = client._runner
-    request = {**fields, **request}
-    if (implicit := _choose_transactions(request)) is not None:
-        handle = await implicit.call_async(lambda: TransactionalHandle.submit(*implicit.locate(), request, implicit))
+    request = {**defaults, **request}
+    if (framework := _choose_transactions(request)) is not None:
+        # `locate` returns the relay and the calling thread's transaction. `call_async` therefore runs it, and the write
+        # of the row, in the thread that has this coroutine's transaction.
+        handle = await framework.call_async(lambda: TransactionalHandle.submit(*framework.locate(), request, framework))
         return AsyncTransactionalHandle(handle)
     if (pipeline := find_pipeline(is_async=True)) is None:
         return ThreadedHandle(await _submit_in_thread(client, request))
@@ -186,6 +196,8 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
     async def run_in_thread(operation: Operation) -> None:
         await call_in_thread(runner, lambda: runner.run(operation))
 
+    # The core belongs to a blocking client, so the pipeline must use it through the runner. It passes operations, which
+    # may wait, to `run_in_thread`, and functions that never wait to `runner.call`.
     pending = await pipeline.submit_async(runner.core, run_in_thread, runner.call, request)
     return ThreadedHandle(Handle._for_pipeline(runner, pending))
 
@@ -206,15 +218,15 @@ async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handl
 
 def find(handler: Any, keys: FindOptions) -> Handle[Any]:
     """Implement `f.find`."""
-    client, fields = find_blocking_client()
-    keys.setdefault("namespace", namespace_of(fields))
+    client, defaults = find_blocking_client()
+    keys.setdefault("namespace", namespace_of(defaults))
     return _add_transactions(client.find(handler, **keys))
 
 
 async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any]:
     """Implement `f.afind`."""
-    client, fields = find_client()
-    keys.setdefault("namespace", namespace_of(fields))
+    client, defaults = find_client()
+    keys.setdefault("namespace", namespace_of(defaults))
     address = build_address(converter.name, **keys)
     await flush_pipeline_async()
     found = await call_cancellably(client._runner, lambda run: run(lambda core: core.find(address, converter.name)))
@@ -223,8 +235,8 @@ async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any
 
 def _add_transactions(found: Handle[T]) -> Handle[T]:
     """Make the signals of a handle from `find` transactional, if those of other handles are."""
-    implicit = find_implicit_transactions()
-    return found if implicit is None else TransactionalHandle.from_found(found, implicit)
+    framework = find_implicit_transactions()
+    return found if framework is None else TransactionalHandle.from_found(found, framework)
 
 
 def open_handle(client: Client, task: str, converter: Converter) -> Handle[Any]:
@@ -233,10 +245,10 @@ def open_handle(client: Client, task: str, converter: Converter) -> Handle[Any]:
     The handle is transactional if its signals must join the caller's transaction, or if `task` is the ID of a
     transactional submission, which may not have reached the cluster yet.
     """
-    implicit = find_implicit_transactions()
-    if implicit is None and not is_submission_id(task):
+    framework = find_implicit_transactions()
+    if framework is None and not is_submission_id(task):
         return CheckedHandle(client._runner, task, "", converter)
-    return TransactionalHandle(client._runner, task, converter, implicit)
+    return TransactionalHandle(client._runner, task, converter, framework)
 
 
 def to_async(handle: Handle[T]) -> AsyncHandle[T]:

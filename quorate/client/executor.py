@@ -44,13 +44,16 @@ class TaskFuture(Future[R]):
 
     def __init__(self, handle: Handle[R]) -> None:
         super().__init__()
-        handle._runner.prepare_future(self)
+        handle._runner.prepare_future(self)  # With a simulated cluster, this makes the future wait in virtual time.
         self.handle = handle
         self._pid = os.getpid()
+        """The process that submitted the task. A forked child neither cancels this future nor waits for it."""
         self._lock = threading.RLock()
+        """Lets only one thread call `set_running_or_notify_cancel`, in `_leave_pending`."""
         self._is_pending = True
+        """Whether the task is not yet known to have started or ended. Only `_leave_pending` clears it."""
         self._callback_thread = 0
-        """The thread that delivers the task's outcome and runs the callbacks."""
+        """The thread that runs the callbacks in `_complete`, or 0 before then. `shutdown` must not wait for itself."""
 
     def running(self) -> bool:
         """Return whether the task has started and not yet ended. For a pending future, this asks the cluster."""
@@ -83,7 +86,7 @@ class TaskFuture(Future[R]):
             self._update(awaited.result())
             return
         self._leave_pending()
-        with contextlib.suppress(InvalidStateError):
+        with contextlib.suppress(InvalidStateError):  # `cancel` or `running` may have resolved the future already.
             self.set_exception(error)
 
     def _update(self, info: TaskInfo) -> None:
@@ -135,9 +138,13 @@ class Executor(BaseExecutor):
         self._client = client
         self._options: TaskOptions = options or {}
         self._changed = threading.Condition()
+        """Guards the three attributes below. It is notified when a call has finished submitting."""
         self._is_open = True
         self._submitting_pids: list[int] = []
-        """The process ID of each call that is submitting tasks."""
+        """The process ID of each call that is submitting tasks, for which `shutdown` waits.
+
+        A count would not suffice, because a forked child inherits its parent's entries, and they never end there.
+        """
         self._unfinished: dict[TaskFuture[Any], Future[None]] = {}
         """The unfinished futures, each with another that completes after its callbacks have returned."""
 

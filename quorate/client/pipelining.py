@@ -68,6 +68,7 @@ class PendingTask:
 
     async def wait(self, core: ClientCore, timeout_s: float | None = None) -> None:
         """Wait until the cluster has accepted or rejected the task."""
+        # A forked child has a copy of the submission, but not the background task that would settle it.
         if self.pid != core.pid and not self.submission.is_settled:
             raise OutcomeUnknownError("the parent process had not finished submitting this task when it forked")
         async with core.backend.timeout(timeout_s):
@@ -81,12 +82,15 @@ class Pipeline:
         self._owner: tuple[int, object] | None = None
         """The process ID and the thread or asyncio task that entered the block. The ID is 0 after the block."""
         self._pending: deque[PendingTask] = deque()
+        """The tasks whose middleware has not been exited yet, oldest first. Some may already be settled."""
         self._pending_bytes = 0
         self._failed_bytes = 0
         self._failures: list[tuple[Mapping[str, Any], Exception]] = []
+        """The request and the error of each failed task, for the `PipelineError` at the end of the block."""
         self._is_stopped = False
         """Whether the block accepts no more tasks, because of an outage or too many rejections."""
         self._siblings: list[weakref.ref[Any]] = []
+        """The latest group of handles that share one poll for their results. The client adds each new handle to it."""
 
     def __enter__(self) -> None:
         self._open(threading.get_ident())
@@ -154,10 +158,11 @@ class Pipeline:
         if self._is_stopped:
             raise PipelineError(self._failures)
         middleware = core.prepare([request])
+        # The middleware of many tasks is entered at once, so each gets its own context, which keeps their spans apart.
         context = contextvars.copy_context()
         context.run(ACTIVE.set, None)  # A submission by the middleware itself is not pipelined.
         prepared = context.run(middleware.__enter__)
-        # Waiting for one handle also polls for its siblings, so their number is limited.
+        # Waiting for one handle also polls for its siblings, so start a new group once the current one is full.
         if len(self._siblings) >= HANDLES_PER_POLL:
             self._siblings = []
         submission = prepared.to_submission()
@@ -186,7 +191,11 @@ class Pipeline:
 
     @contextmanager
     def _closing(self, error: BaseException | None) -> Iterator[None]:
-        """Close the pipeline after the final wait. An interruption of that wait replaces the block's `error`."""
+        """Wrap the wait for the pending tasks at the end of the block, and then close the pipeline.
+
+        `error` is the exception that ended the block, if any. If the wait itself raises an exception, for example on
+        Ctrl-C, `_close` receives that one instead. In either case, `_close` may raise `PipelineError`.
+        """
         try:
             yield
         except BaseException as interruption:
@@ -226,7 +235,9 @@ class Pipeline:
         with suppress(ValueError):  # A block in a generator may end in another context.
             ACTIVE.reset(self._token)
         self._owner = 0, None
-        for task in reversed(self._pending):  # In this order, no task is sent after an earlier one was withdrawn.
+        # The sender may still be running. Withdrawing the newest task first keeps it from sending a task whose
+        # predecessor was withdrawn.
+        for task in reversed(self._pending):
             with suppress(RuntimeError):  # A closed client sends nothing.
                 task.call(task.withdraw)
         while self._pending:
@@ -250,8 +261,9 @@ class Pipeline:
 def _is_interruption(error: BaseException | None) -> bool:
     """Return whether a block was aborted, for example by Ctrl-C or a cancellation, and must not wait for its tasks.
 
-    An aborted block reports its unsent tasks only in a note on the exception. `sys.exit` and closing a generator do not
-    count, because Python prints neither exception, so those tasks would be lost silently.
+    An aborted block reports its unsent tasks only in a note on the exception. Python prints neither `SystemExit` nor
+    `GeneratorExit`, so nobody would see that note. After these two, the block therefore waits for its tasks, as it does
+    after an ordinary `Exception` or none.
     """
     return not isinstance(error, Exception | SystemExit | GeneratorExit | None)
 
@@ -261,6 +273,7 @@ def find_pipeline(*, is_async: bool) -> Pipeline | None:
     active = ACTIVE.get()
     if active is None:
         return None
+    # A thread, asyncio task or process that was started inside the block may inherit `ACTIVE`, but is not pipelined.
     caller = asyncio.current_task() if is_async else threading.get_ident()
     return active if active._owner == (os.getpid(), caller) else None
 

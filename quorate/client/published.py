@@ -57,12 +57,14 @@ async def read_values(
         except QuorateError as error:
             if core.backend.now() >= deadline:
                 raise
-            await core.transport.tolerate_outage(error)
+            await core.transport.tolerate_outage(error)  # This pauses in an outage or overload, or else raises.
             continue
         if info.version > after or info.has_ended:
             return info
         if not wait_s:  # This was the last read, made after the deadline.
             subject = "a value" if name is None else name
             raise TimeoutError(f"workflow {task} did not publish {subject} after version {after} within {timeout_s} s")
-        task = info.id  # An address could lead to a later run, whose versions start again.
+        # `task` may be an address (a key), which could later lead to another run, whose versions start again.
+        task = info.id
+        # This raises `WaitInHandlerError` if the caller is a handler of this cluster, which must not keep waiting.
         await core.deadlock_guard.check()

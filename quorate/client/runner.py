@@ -47,13 +47,15 @@ class BlockingRunner:
 
     def __init__(self, core: ClientCore, backend: BlockingBackend) -> None:
         self.core = core
+        # In a blocking client, a lock belongs to the calling thread instead of an asyncio task.
         core.owner = thread_owner
         self._backend = backend
         self._is_closed = False
         _open_cores[core] = backend
-        # A finalizer can run at any point in any thread, so it must not block. `Thread.start` would.
+        # Close the core when this runner is garbage-collected. That can happen at any point in any thread, so the
+        # finalizer must not block, and leaves the work to a new thread. Even `Thread.start` would block.
         self._finalizer = weakref.finalize(self, start_thread, lambda: _close(core, backend))
-        self._finalizer.atexit = False
+        self._finalizer.atexit = False  # At exit, `release_at_exit` closes the core instead.
 
     def run(self, operation: Callable[[ClientCore], Coroutine[Any, Any, T]]) -> T:
         """Run an operation and block until it returns."""
@@ -87,7 +89,9 @@ class BlockingRunner:
                 while True:
                     yield self.run(fetch)
         finally:
-            if not sys.is_finalizing():  # a daemon thread may have been stopped while it held the backend's lock
+            # Closing needs the backend's lock. During interpreter shutdown, a daemon thread may have been stopped while
+            # it held that lock. `_drive` is used because `run` would raise an error if the client is already closed.
+            if not sys.is_finalizing():
                 self._drive(_close_generator(items))
 
     def watch(self, listeners: Iterable[tuple[str, CompletionListener]]) -> None:

@@ -179,11 +179,13 @@ class Batch:
             await self._attempt(self.submissions if self._has_refs else pending, deadline)
             has_progressed = any(submission.id for submission in pending)
             pending = [submission for submission in pending if not submission.is_settled]
-            if has_progressed and self.is_bulk:  # A quota admits a few tasks at a time, so the timeout restarts.
+            # A quota may admit a large submission only a few tasks at a time, so progress restarts the timeout.
+            if has_progressed and self.is_bulk:
                 deadline = backend.now() + self.transport.timeout_s
                 pause_s = REOPEN_PAUSE_S
             elif any(line.status == HTTPStatus.TOO_MANY_REQUESTS for line in self._retryable):
-                pause_s = MAX_BACKOFF_S * (1 + backend.jitter() / 2)  # A line has no `Retry-After` header.
+                # Unlike a whole response, the line that rejects a task has no `Retry-After`, so use the longest pause.
+                pause_s = MAX_BACKOFF_S * (1 + backend.jitter() / 2)
             if not pending or backend.now() + pause_s + MIN_ATTEMPT_S >= deadline:
                 break
             await backend.sleep(pause_s)
@@ -267,7 +269,9 @@ class _Lane:
     def __init__(self, namespace: str, mode: Mode, backend: Backend) -> None:
         self.key = namespace, mode
         self.is_ordered = mode == "pipeline"
+        """Whether a batch must wait until the previous one is settled, so that no task overtakes another."""
         self.wait_s = LONG_POLL_S if mode == "run" else 0.0
+        """How long a request of this lane also waits for the results of its tasks."""
         self.queue: OrderedDict[Submission, None] = OrderedDict()
         """The unsent submissions, in order. It needs no limit, because a caller blocks or has a bounded pipeline."""
         self.flusher: BackgroundTask | None = None
@@ -300,6 +304,7 @@ class _Lane:
         size_bytes = 0
         for submission in islice(self.queue, MAX_BATCH_TASKS):
             size_bytes += len(submission.body) + 1  # Each task is followed by a newline.
+            # A larger request would count against the peer's limit on streams.
             is_too_large = size_bytes > tasks_api.SHORT_STREAM_BYTES
             if batch and (is_too_large or _goes_alone(batch[0]) or _goes_alone(submission)):
                 break
@@ -343,10 +348,10 @@ class Sender:
         """
 
     async def submit(self, submission: Submission, mode: Mode) -> None:
-        """Return once the cluster has accepted a task, or raise its error. In the mode `run`, also poll for it once.
+        """Return once the cluster has accepted a task, or raise its error.
 
-        An idle client sends the task in a request of its own. Otherwise, the task joins the lane's next batch, unless
-        the caller cannot rely on a background task to send it.
+        If the task's lane is idle, the caller sends the task in a request of its own. Otherwise, the task joins the
+        lane's next batch. In the mode `run`, the request may also wait up to `LONG_POLL_S` for the result.
         """
         if submission.blobs:  # An upload can take long, and must not delay other calls.
             await self._send_alone(submission, LONG_POLL_S if mode == "run" else 0.0)
@@ -354,9 +359,12 @@ class Sender:
         lane = self._find_lane(submission, mode)
         now = self._backend.now()
         is_idle = now >= self._force_batching_until and not lane.queue and not lane.is_busy(now)
+        # A background task sends the batch. A closed client has none left, and some callers, such as a signal handler,
+        # cannot safely wait for one. In both cases, the caller sends its own request.
         if not is_idle and not self._backend.is_closed and self._backend.can_delegate():
             await self._send_in_batch(lane, submission)
             return
+        # This request counts towards making the lane busy, so that concurrent callers start to form a batch.
         lane.unacknowledged.add(submission)
         lane.held_until = now + HOLD_S
         try:
@@ -377,7 +385,7 @@ class Sender:
                 if all(other.is_settled for other in batch):
                     task.cancel()
             raise
-        submission.require_id()
+        submission.require_id()  # This raises the submission's error if the task was not accepted.
 
     def enqueue(self, submission: Submission) -> None:
         """Send a pipelined task in the background."""
@@ -418,6 +426,7 @@ class Sender:
 
         A shutdown handler that cancels `asyncio.all_tasks()` would otherwise leave the callers waiting forever.
         """
+        # `_flush` replaces `lane.flusher` when it takes a batch. In a closed client, `close` fails the queue instead.
         if lane.flusher is flusher and not self._backend.is_closed:
             lane.flusher = None
             lane.fail_queue("the client's background task was cancelled")
@@ -433,6 +442,7 @@ class Sender:
             self._force_batching_until = self._backend.now() + HOLD_S
         if lane.flusher is not None:
             lane.acknowledged.set()
+        # A late answer may find that its lane was already discarded, and that a new lane has the same key.
         elif not lane.unacknowledged and self._lanes.get(lane.key) is lane:
             del self._lanes[lane.key]
 
@@ -482,8 +492,8 @@ class Sender:
         tasks with it.
         """
         if len(batch) > 1:
-            # Other lanes continue as soon as a peer has answered for every task. A pipeline must also wait for the
-            # retries of this batch, or later tasks would overtake them, so `_flush` acknowledges it at the end.
+            # An unordered lane may send its next batch as soon as a peer has answered for every task. A pipeline must
+            # also wait for the retries, or later tasks would overtake them, so only `_flush` acknowledges its batch.
             acknowledge = (lambda: None) if lane.is_ordered else partial(self._acknowledge, lane, batch)
             try:
                 await Batch(self._transport, batch, lane.wait_s, acknowledge, is_bulk=lane.is_ordered).send()
@@ -491,6 +501,7 @@ class Sender:
                 # A proxy, for example, may reject a request whose tasks it would accept one at a time.
                 if not is_permanent(error):
                     raise
+        # If the shared request has succeeded, all its tasks are settled, and the loop below sends nothing.
         wait_s = lane.wait_s if len(batch) == 1 else 0.0  # Waiting for one result would delay the following tasks.
         for submission in batch:
             if submission.is_settled:

@@ -78,13 +78,16 @@ class UpdateCall:
         self._transport = transport
         self._backend = backend
         self._task = task
+        """The workflow's ID or address. `send` replaces an address with the ID of the run that has the update."""
         self._update = update
         self._key = key
+        """The idempotency key of the update, by which the polls also ask for its reply."""
         self._timeout_s = timeout_s
         self._deadline = backend.deadline_after(timeout_s)
 
     async def send(self, value: Any) -> Any:
         """Send the update, and return its reply."""
+        # The request that sends the update is also the first long poll for its reply.
         options = self._build_poll(FIRST_POLL_S)
         options["key"] = self._key
         signal = build_update(self._update, value)
@@ -105,6 +108,7 @@ class UpdateCall:
                 except QuorateError as error:
                     if not self._remaining_s:
                         raise
+                    # This pauses after an outage or an overload, and raises any other error.
                     await self._transport.tolerate_outage(error)
             data = await load_awaited(self._transport, self._task, info.value, self._remaining_s)
         except TimeoutError:
@@ -117,7 +121,7 @@ class UpdateCall:
             raise UpdateRejectedError(info.task, info.name, info.message)
         if info.state in NO_REPLY_ERRORS:
             raise NO_REPLY_ERRORS[info.state](info.task, info.message)
-        # The remaining states do not show whether the workflow has handled the update.
+        # The state is `unknown` if the cluster has recognized a repeated request, but has deleted its outcome.
         if info.state != "replied":
             raise OutcomeUnknownError(info.message)
         return decode_untyped(data) if isinstance(self._update, str) else self._update.decode_reply(data)

@@ -82,7 +82,7 @@ class Standby:
         self._arguments = election_arguments(settings, sys.argv[0], namespace)
         self._client = client
         self._entered: dict[str, Any] = {}
-        """The active context manager of each thread or asyncio task."""
+        """The exit stack that holds the leadership, by the owner name of the thread or asyncio task in the block."""
 
     def __enter__(self) -> Leadership:
         """Block until this process is elected as the active instance.
@@ -217,6 +217,7 @@ def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> 
     policy = settings.stop_policy()
     body = asyncio.current_task()
     assert body is not None, "`async with quorate.standby(...)` must be used from inside an asyncio task"
+    # The block gets the same time to stop as a supervised command: a grace period and a safety margin.
     cleanup_s = policy.grace_s + policy.margin_s
     earlier_cancellations = body.cancelling()
 
@@ -231,7 +232,8 @@ def _cancel_before_expiry(grant: AsyncLeadership, settings: StandbySettings) -> 
     finally:
         has_fired = watcher.done() and not watcher.cancelled()
         watcher.cancel()
-        # As in `asyncio.timeout`, a cancellation from another source must propagate.
+        # As in `asyncio.timeout`, a cancellation from another source must propagate. `uncancel` takes back the
+        # watcher's request, and returns the number of requests that remain.
         is_only_cause = has_fired and body.uncancel() <= earlier_cancellations
         if is_only_cause and isinstance(sys.exception(), asyncio.CancelledError):
             grant._acquisition.was_lost = True

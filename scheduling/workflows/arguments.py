@@ -64,6 +64,8 @@ class CallArguments:
         positional, keywords = split_arguments(data if converter is None else converter.select_compared(data))
         self._positional = [normalize(value) for value in positional]
         self._keywords = {name: normalize(value) for name, value in keywords.items()}
+        # Positional arguments get their parameter's name, so that `f(1)` matches `f(x=1)`. Those without a known name,
+        # such as the items of `*args`, are numbered. Names are left over if the call passes fewer positional arguments.
         names = [] if converter is None else [name for name, _ in converter.codecs.positional]
         names += [f"args[{position}]" for position in range(len(names), len(positional))]
         self._values = dict(zip(names, self._positional, strict=False)) | self._keywords
@@ -73,6 +75,7 @@ class CallArguments:
             self._values = {ALL: self._values}
         self._digests = {name: _digest(value) for name, value in self._values.items()}
         self._differences: dict[str, Difference | None] = {}
+        """The cached results of `find_difference`, by recorded fingerprint."""
 
     @property
     def is_compared(self) -> bool:
@@ -93,10 +96,11 @@ class CallArguments:
 
     @property
     def identity(self) -> str:
-        """The digest from which a call's ID is derived. It omits the parameters and fields that have defaults.
+        """The digest from which a call's ID is derived. A deploy that adds an optional field does not change it.
 
-        A step is recorded only when it ends. If a crash interrupts it during a deploy that adds such a field, it must
-        still get the same ID, which it may have used as an idempotency key.
+        It omits the arguments that equal their defaults, and every field that has a default, whatever its value is. A
+        step is recorded only when it ends. If a crash interrupts it during such a deploy, it must still get the same
+        ID, which it may have used as an idempotency key.
         """
         if not self.is_compared:
             return ""
@@ -237,10 +241,13 @@ class CallArguments:
             return [self._remove_new_fields(item, f"{owner}[]", recorded, has_extras) for item in items]
         if type(data) is not dict or owner not in recorded.fields:
             return data
+        # Objects of several classes can have one owner, as in `list[Card | Invoice]`. Among the recorded lists of keys
+        # that fit this object, the longest is taken for its old fields.
         candidates = [keys for keys in sorted(recorded.fields[owner]) if self._is_extension(data, keys)]
-        # Objects of several classes can share a place, as in a list of a union. The closest list of keys applies.
         known = max(candidates, key=len, default=())
         is_mapping = ALL in known and not has_extras
+        # A key is removed only if it is new, is not the key of a mapping, and names a field that has a default. A new
+        # required field stays, so that the digest differs.
         return {
             key: self._remove_new_fields(item, key if key in known else owner + ALL, recorded, has_extras)
             for key, item in data.items()
@@ -261,6 +268,8 @@ class CallArguments:
         `old` is `data` without its new fields, and `completed` is `old` with the defaults of these fields filled in.
         """
         if type(old) is list:
+            # A record that is encoded as an array has its new fields after the items of `old`, and they must equal
+            # their defaults. `map` stops at the end of `old`, so it checks only the old items for nested new fields.
             if type(completed) is not list or len(completed) != len(data) or completed[len(old) :] != data[len(old) :]:
                 return False
             return all(map(self._has_only_defaults, data, old, completed))
@@ -289,9 +298,12 @@ class FingerprintIndex:
     """
 
     def __init__(self, calls: Iterable[tuple[TaskId, str]]) -> None:
-        """Index pairs of a call and a fingerprint, oldest first."""
+        """Index pairs of a call and an encoded fingerprint, oldest first.
+
+        The *layout* of a fingerprint is all of it except the digests: the argument names, the fields and the lengths.
+        """
         self._layouts: dict[bytes, tuple[Fingerprint, dict[tuple[str, ...], str]]] = {}
-        """For each layout, one fingerprint that has it, and the texts of all of them by their digests."""
+        """For each layout, one fingerprint that has it, and every encoded fingerprint that has it, by its digests."""
         self._calls: dict[str, deque[tuple[int, TaskId]]] = {}
         """The position and the ID of the calls that have each fingerprint, oldest first."""
         for position, (call, text) in enumerate(calls):

@@ -13,10 +13,13 @@ class DivergenceError(Exception):
 def describe_replacement(recorded: Called, new_calls: Sequence[Call]) -> str:
     """Describe what the code has requested instead of a recorded call, as the continuation of "but the code"."""
     same_name = [call for call in new_calls if (call.record.kind, call.record.name) == (recorded.kind, recorded.name)]
+    # A record without a fingerprint, such as that of a timer, has no arguments to compare.
     if same_name and recorded.fingerprint:
         return _describe_difference(recorded, same_name[0])
     first = new_calls[0]
-    if first.cause:  # The compensation alone would hide the error in the new code.
+    # Only a new compensation has a `cause`: the error with which the changed code has failed a saga. The operator needs
+    # to see that error, because the compensation is merely its consequence.
+    if first.cause:
         return f"raised {first.cause}, and requested the compensation {describe_call(first.record)}"
     return f"requested {describe_call(first.record)}"
 

@@ -69,12 +69,14 @@ class Messages:
         self._arrivals: defaultdict[str, Trigger] = defaultdict(Trigger)
         """Fires with the next message of each name."""
         self._update_names: set[str] = set()
+        """The names that belong to updates. They affect only the wording of `describe_waits`."""
         self._waits: dict[TaskId, Called] = {}
         """The record of every wait that the code has begun. Only those at which an attempt ends are written."""
         self._recorded_waits: set[TaskId] = set()
         self._recorded_replies: dict[int, Replied] = {}
+        """The replies and rejections that the journal has, by the position of their update."""
         self._final_replies: set[int] = set()
-        """See `Raised.replies`."""
+        """The positions of the updates whose replies stand after a retry, whatever the code does. See `rewind`."""
 
     # --- The journal ---
 
@@ -136,6 +138,7 @@ class Messages:
         position = self._unread[name].popleft()
         self.read_counts[name] += 1
         self.read_bytes += len(encode(self._entries[position]))
+        # The backlog's messages are at the front of the queue, so this is one of them unless their count is already 0.
         self._backlog_counts[name] = max(0, self._backlog_counts[name] - 1)
         return position
 

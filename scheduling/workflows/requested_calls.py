@@ -53,12 +53,13 @@ class RequestedCalls:
         self._timers = timers
         self._write_buffer = write_buffer
         self._postpone = postpone
+        """Makes the replay deliver the entry at a position when the code next waits. See `_early_outcomes`."""
         self._occurrences: Counter[str] = Counter()
         """For each sequence of IDs, the first number that may still be unused."""
         self._early_outcomes: dict[TaskId, int] = {}
         """The position of each outcome that the cursor has passed before the code requested its call."""
         self._children_without_result: dict[TaskId, Call] = {}
-        """With this index, the end of a workflow finds its ignored children without visiting every call."""
+        """The children that have not succeeded, so that `list_ignored_children` usually need not visit every call."""
         self._blocking_waits: list[Iterable[Trigger]] = []
         """What the code waits for in a blocking call or a race. Any other wait shows as a callback of its trigger."""
 
@@ -194,7 +195,10 @@ class RequestedCalls:
     # --- Events that are delivered. `position` orders the calls that fire. ---
 
     def on_due(self, call: Call, position: int) -> None:
-        """Handle a call whose time has come: fire a timer, or queue a step whose delay before a retry is over."""
+        """Handle a call whose time has come: fire a timer, or queue a step whose delay before a retry is over.
+
+        A timer has no outcome that the code could read later, so it counts as observed as soon as it fires.
+        """
         if call.record.kind == "timer":
             self.observe(call)
             call.fire(position)

@@ -67,13 +67,16 @@ class SagaBlock:
     def find_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> dict[str, str]:
         """Return the compensations' arguments that may be meant for a call outside the block.
 
-        The result maps the digest of each such argument to the name of its compensation. An argument is explained if a
-        successful call in the block has received it too, unless the block has more compensations than calls.
+        The result maps the digest of each such argument to the name of its compensation. An argument is explained, and
+        left out, if a call in the block that may have had an effect has received it too. In `undo(refund, order);
+        charge(order)`, a successful charge explains `order`, because the refund is then meant for that charge.
         """
         unexplained: dict[str, str] = {}
         for call in self.calls:
             if call.record.compensates:
                 unexplained |= dict.fromkeys(list_argument_digests(call.record.fingerprint), call.record.name)
+        # No call has followed one of the compensations, so it may undo a call outside the block, whatever its
+        # arguments are.
         if self.unpaired_compensations:
             return unexplained
         for call in self.calls:
@@ -88,9 +91,11 @@ class Sagas:
 
     def __init__(self) -> None:
         self.random_seed = b""
+        """The current seed of the body's random generators. It begins as `Started.seed`, and `enter` may extend it."""
         self.compensated: list[SagaBlock] = []
         """The blocks that have begun to run their compensations."""
         self._entered = 0
+        """The number of blocks that the code has entered, which is the `SagaBlock.number` of the latest one."""
         self._reseedings: Counter[int] = Counter()
         """How many retries have given each block new random values, by `SagaBlock.number`."""
 
@@ -216,15 +221,17 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     `RetryPoint` explains each field of the result.
     """
     calls = [call for call in run.calls if call.record.can_take_effect]
+    # This covers every compensated saga, including those of earlier failures that the code has handled.
     undone = {call for block in run.compensated for call in block.list_undone(run.succeeded)}
     completed = [call for call in calls if call.id in run.may_have_effect and call not in undone]
     after_error = [call.record.name for call in calls if call.number > run.error_at]
     after_error += [answer.name for answer in run.answers.values() if answer.number > run.error_at]
 
     in_sagas = {call for block in sagas for call in block.calls}
-    failed = [call for call in calls if call in in_sagas or call.id in run.causes]
-    # If the body itself has raised the error, no call has caused it, so name the first one that the retry repeats.
-    first_calls = failed or [call for call in run.calls if _must_repeat(call, run)]
+    # The preview names the call from which the retry continues: the first that is in such a saga or has caused the
+    # error. If there is none, as when the body itself has raised the error, it is the first that the retry repeats.
+    in_sagas_or_causes = [call for call in calls if call in in_sagas or call.id in run.causes]
+    first_calls = in_sagas_or_causes or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
     kept = [call for call in completed if call not in in_sagas]
     maybe_undone = _find_maybe_undone(run, sagas, kept)
@@ -259,6 +266,7 @@ def _find_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequenc
             digests |= list_result_digests(call.outcome.result)
         for digest in sorted(digests & evidence.keys()):
             saga_start, compensation = evidence[digest]
+            # Only a call that was requested before the saga began counts.
             if call.number <= saga_start:
                 maybe_undone[call] = compensation
     return maybe_undone

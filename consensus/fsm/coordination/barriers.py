@@ -88,7 +88,7 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
     earlier ones must count towards the limits already.
     """
     check_owned(store, (command.namespace,))
-    # Only the lease of an attempt contains a dot.
+    # This limit is only for attempts. Their leases are named "<task>.<fence>", and a client session ID has no dot.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) >= MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
     if len(store.barriers.arrivals.records) + preceding >= MAX_ARRIVALS:
@@ -132,6 +132,7 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
     The arrival moves to the new lease and gains the new idempotency key. If the party was counted as lost, it counts as
     present again.
     """
+    # This also marks the arrival as changed, so the assignments below need no `touch`.
     _move_to_lease(store, known, command.lease)
     known.keys = [*known.keys, command.key][-MAX_RECENT_KEYS:]
     if known.is_lost:
@@ -216,7 +217,7 @@ def _open_exit(store: Store, entered: BarrierGeneration) -> None:
     leaving.lost = 0
     leaving.state = "open"
     leaving.detail = ""
-    entered.exit_generation = number
+    entered.exit_generation = number  # The caller, `_end`, has already marked `entered` as changed.
     store.barriers.generations.put(leaving)
 
 

@@ -129,7 +129,7 @@ def _validate(store: Store, command: Acquire) -> None:
         raise Rejection("malformed.duplicate_names", field="names")
     if command.hold_ms and count > 1:
         raise Rejection("malformed.hold_limit", field="names")
-    # Only the lease of an attempt contains a dot.
+    # This limit is only for attempts. Their leases are named "<task>.<fence>", and a client session ID has no dot.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) + count > MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="names", limit=MAX_PER_ATTEMPT)
     if len(store.locks.primitives.records) + count > MAX_PRIMITIVES or len(store.locks.tickets.records) >= MAX_TICKETS:
@@ -208,6 +208,7 @@ def _tickets_to_withdraw(store: Store, command: Withdraw, name: str) -> list[Loc
     if command.key:
         ticket = _find_ticket(store, command, name)
         return [ticket] if ticket is not None and command.key in ticket.keys else []
+    # `_find_ticket` needs the key for a semaphore, where an owner has one ticket per request. Search all its tickets.
     owned = map(
         store.locks.tickets.records.__getitem__, store.locks.index.parties.get((command.lease, command.owner), ())
     )
@@ -285,7 +286,7 @@ def _find_ticket(store: Store, command: Acquire | Withdraw, name: str) -> LockTi
 
 def time_out(store: Store, ticket: LockTicket) -> None:
     """Remove a waiter that has timed out, or a holder that has exceeded its maximum hold time."""
-    if ticket.fence:
+    if ticket.fence:  # Only a holder has a fencing token.
         remove_ticket(store, ticket, "overdue", coded("lock.overdue"))
     else:
         remove_ticket(store, ticket, "abandoned", coded("lock.timed_out"))

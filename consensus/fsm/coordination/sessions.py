@@ -35,6 +35,7 @@ def open_session(store: Store, command: OpenClientSession) -> None:
     if session is None:
         if len(store.leases.client_sessions.records) >= MAX_CLIENT_SESSIONS:
             raise Rejection("too_many_sessions.client", limit=MAX_CLIENT_SESSIONS)
+        # The zeros are placeholders, which `_renew` replaces below.
         session = record_from(command, ClientSession, opened_index=0, opened_elapsed=0, since=store.now.stamp)
         store.leases.client_sessions.put(session)
         _emit(store, "opened", session)
@@ -67,7 +68,11 @@ def _renew(store: Store, session: ClientSession) -> None:
 
 
 def renewable(store: Store, name: str) -> ClientSession | None:
-    """Return a session if a keepalive may renew it."""
+    """Return a client session if a keepalive may renew it, or else None.
+
+    A live session cannot be renewed if it predates a recovery of the cluster, or if another Raft group now serves this
+    group's shard (`is_replaced`).
+    """
     session = store.leases.client_sessions.records.get(name)
     if session is None or session.state != "live" or _predates_recovery(store, session) or is_replaced(store):
         return None
@@ -106,6 +111,8 @@ def expire(store: Store, expiry: Expiry) -> None:
             session.silent_at = store.now.elapsed
             session.left_ms = silence.left_ms
             store.output.changed_clients.append(session.id)
+    # These holders have not released their revoked locks within a lease period, although they still renew their
+    # sessions. `remove_ticket` reports the release of a revoked lock as `broken`.
     for number in expiry.revoked:
         if (ticket := store.locks.tickets.records.get(number)) is not None and ticket.is_revoked:
             remove_ticket(store, ticket, "released")

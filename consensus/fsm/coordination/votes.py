@@ -21,6 +21,8 @@ MAX_VOTES = 10_000
 def open_vote(store: Store, command: OpenVote) -> Done:
     """Create a vote, or return the existing one with that name if it has the same settings."""
     until = store.now.elapsed + command.timeout_ms
+    # The record is built first, so that its settings, including the default quorum, can be compared with those of an
+    # existing vote. It receives its number only when it is stored.
     vote = record_from(command, VoteRecord, number=0, until=until, since=store.now.stamp)
     total = vote.tally.total
     vote.quorum = vote.quorum or default_quorum(vote.rule, total)

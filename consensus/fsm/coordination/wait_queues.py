@@ -123,6 +123,7 @@ def grant(store: Store, ticket: LockTicket) -> None:
     store.now.fence += 1
     with store.locks.tickets.edit(ticket):
         ticket.fence = store.now.fence
+        # Without a hold limit, `until` keeps the timeout of the wait, which the index of timeouts now ignores.
         if ticket.hold_ms:
             ticket.until = store.now.elapsed + ticket.hold_ms
     if ticket.kind == RING:  # The next turn is counted from this member, whose `priority` is its position.
@@ -257,7 +258,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
         # An address is (kind, namespace, name).
         if other[1] != address[1]:
             return wait._replace(resource="")
-        # By then, the party itself will hold the locks that its request takes first.
+        # `party` does not hold the locks in `taken` yet, but it will when it starts to wait, so it counts as a holder.
         return wait._replace(holders=[*wait.holders, party]) if other in taken else wait
 
     found = find_deadlock(party, _wait_at(store, address), waits_of)
@@ -323,7 +324,7 @@ def emit(store: Store, kind: str, ticket: LockTicket, detail: Detail = "") -> No
             *ticket.address,
             ticket.number,
             ticket.first,
-            not ticket.remaining,
+            not ticket.remaining,  # Whether this is the last lock of its request.
             *ticket.party,
             ticket.fence,
             ticket.data,

@@ -130,6 +130,7 @@ def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> li
 
 def _add_parts(store: Store, task: Task, data: bytes) -> Footprint:
     """Split an encoded archive into rows of the history, and return their footprint."""
+    # The parts have an empty name, because they are found by their footprint in `task.archive`.
     parts = [
         _add_row(store, task.namespace, task.is_failure, task.id, "", data[offset : offset + PART_BYTES])
         for offset in range(0, len(data), PART_BYTES)
@@ -272,7 +273,8 @@ def keep_copy(store: Store, task: TaskId) -> None:
 
 def revive(store: Store, task: Task) -> None:
     """Delete the archive of a task that runs again. Its journal and checkpoints stay, if they were restored."""
-    # A complete copy becomes the state of the unfinished task. A partial one is of no use.
+    # `drop_copy` deletes a partial or outdated copy with all its data. Of a complete copy, only the `ArchiveCopy`
+    # record is deleted, so that its journal and checkpoints become those of the unfinished task.
     if find_copy(store, task) is None:
         drop_copy(store, task.id)
     else:

@@ -92,6 +92,7 @@ def footprint_of(row: HistoryRow) -> Footprint:
     """Return the position, pool and size of one row, which is all that the accounting needs to know."""
     seq = row.end_seq
     if isinstance(row, Task):
+        # Only a failed run can be retried, so only its dropped signals are counted as waiting for a retry.
         dropped = row.runtime.summary.dropped_signals if row.runtime is not None and row.state is FAILED else 0
         return Footprint(seq, seq, row.namespace, row.is_failure, row.history_bytes, tasks=1, dropped_signals=dropped)
     # The namespace and the name are also stored in the indexes.
@@ -232,6 +233,7 @@ def _needs_new_block(store: Store, share: HistoryShare, age: int) -> bool:
     bounds = store.bounds
     if age > block.until_age:
         return True
+    # A block is full at 1/`BLOCKS` of a limit of its pool. The pool of failures has no limit on its number of tasks.
     if share.is_failure:
         return block.size_bytes * BLOCKS >= bounds.failure_bytes
     return block.size_bytes * BLOCKS >= bounds.history_bytes or block.tasks * BLOCKS >= bounds.history_rows
@@ -255,7 +257,8 @@ def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
 def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint: Footprint, change: int) -> None:
     """Add rows to the totals of a block, its share and its pool if `change` is 1, or subtract them if it is -1.
 
-    Every task that ends needs this, so the caller only touches the share, instead of indexing it again with `edit`.
+    The caller must have marked the share as changed with `touch`. `edit` would index the whole share again for every
+    task that ends, so `add_usage` updates the totals of the share and its pool directly.
     """
     size_bytes = footprint.size_bytes
     tasks = footprint.tasks
@@ -292,6 +295,7 @@ def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> Non
         block = _pop_block(share)
         # The floor tells every peer to delete the share's rows up to this one.
         share.floor = block.last_seq
+        # The share's record must keep that floor until the rows would have expired by their age.
         share.floor_age = block.until_age
     # For each namespace, this has the ascending `end_seq` of the rows that refer to blobs. Dropping a row removes it
     # from this index, so the loop advances.
@@ -343,10 +347,12 @@ def find_block(store: Store, footprint: Footprint) -> HistoryBlock | None:
     share = store.history.shares.records.get((footprint.is_failure, footprint.namespace))
     if share is None:
         return None
+    # Find the first block that ends at or after the rows. If their own block has expired, this one begins after them.
     position = bisect_left(share.blocks, footprint.last_seq, key=_last_seq_of)
     if position == len(share.blocks):
         return None
     block = share.blocks[position]
+    # The second comparison rules out a reversed range, because a footprint can come from a command.
     return block if block.first_seq <= footprint.first_seq <= footprint.last_seq else None
 
 

@@ -122,6 +122,7 @@ def _mark_ready(store: Store, task: Task) -> None:
     task.ready_stamp = store.now.stamp
     task.ready_elapsed = store.now.elapsed
     if task.runtime is not None:
+        # Clear the flags for a promotion and for a wake-up by a timer, which applied only to the previous wait.
         task.runtime.position = task.runtime.position.for_next_wait()
     update_boost(store, task)
 
@@ -143,7 +144,8 @@ def unblock(store: Store, task: Task) -> None:
 def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
     """Move a scheduled task that is due, or a workflow that can continue, to the ready queue.
 
-    `by_timer` says that a delay has ended, which a workflow records for its position in the queue.
+    `by_timer` says that a timer has made the task due. A workflow records this, because a peer takes only a limited
+    number of the workflows that timers have woken.
     """
     store.tasks.touch(task.id)
     store.leave(task)
@@ -162,6 +164,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     store.tasks.touch(task.id)
     if store.ready.active_queues > 1:
         store.ready.charge(task)  # Several queues compete, so the start counts against this one's fair share.
+    # Count the start against the task's throttle, and remove its expiry time, which only limits the first wait.
     if task.options is not None:
         store.throttle_index.start(task, now.elapsed)
         store.timers.stop_expiry(task)
@@ -327,7 +330,8 @@ def live_task(store: Store, task: TaskId) -> Task:
 def _without_oldest(timeline: bytes) -> bytes:
     """Return an encoded task timeline without its oldest event.
 
-    The timeline consists of concatenated msgpack values, so it is decoded as a list by prepending an array header.
+    The timeline must be full, which means that it consists of `MAX_TIMELINE_EVENTS` concatenated msgpack values. It is
+    decoded as a list by prepending an array header: the byte 0xdc, followed by that length in two bytes.
     """
     try:
         events = _timeline_decoder.decode(b"\xdc" + MAX_TIMELINE_EVENTS.to_bytes(2, "big") + timeline)

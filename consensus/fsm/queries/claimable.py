@@ -280,8 +280,9 @@ class ClaimableTasks:
                 awaited.add(("namespace", task.namespace))
             elif reason == NO_FREE_PEER:
                 awaited.add(RESOURCES_SCOPE)
+        # The class is evaluated again after a change in any scope that it belongs to, not only after a pause.
         scopes = pauses.pause_scopes(task.namespace, task.queue, handler)
-        # A class that needs resources must be evaluated again whenever they are freed or taken.
+        # Freed resources can unblock a class that waits for them, and taken ones can block a class that can start now.
         if RESOURCES_SCOPE in awaited or (pools and task.options is not None and task.options.requires):
             scopes += (RESOURCES_SCOPE,)
         self._set_obstacles(task_class, status, tuple(pools), frozenset(awaited), scopes)
@@ -333,6 +334,7 @@ class ClaimableTasks:
                 self.counts.adjust(pool, count)
             self._changed_pools.update(status.counts, counts)
             status.counts = counts
+        # A class that waits for resources stays a candidate, so that a peer can reserve them for a starved task.
         self.candidates.include(task_class, bool(counts) or RESOURCES_SCOPE in status.awaited)
         # Checking code is pointless while no peer could start the tasks anyway.
         if code is not None and status.pools and not code.is_complete:

@@ -26,11 +26,11 @@ def find_expected_types(store: Store, task: Task) -> bytes:
     if not task.types_digest or handler is None or handler.declared is None or not handler.replaced_types:
         return task.types_digest
     submitted_seq = find_outermost_workflow(store, task).seq
-    earlier = [types for types in handler.replaced_types if types.last_seq >= submitted_seq]
-    for types in earlier:
+    replaced_since = [types for types in handler.replaced_types if types.last_seq >= submitted_seq]
+    for types in replaced_since:
         if accepts_arguments(Declaration(task.handler, types.signature), task.args):
             return types.digest
     # If the types of the submission are among those that have just rejected the arguments, no deploy is to blame.
     # Returning the current digest makes the task fail instead of being held.
-    was_always_invalid = any(types.digest == task.types_digest for types in earlier)
+    was_always_invalid = any(types.digest == task.types_digest for types in replaced_since)
     return handler.declared.types_digest if was_always_invalid else task.types_digest

@@ -64,7 +64,8 @@ class TaskExplanation(msgspec.Struct, frozen=True):
 def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplanation:
     """Collect everything that determines when a ready task starts."""
     peers = peer_eligibility(store, router, task)
-    able = [store.sessions.records[each.peer] for each in peers if each.blocking_reason in ("", BUSY)]
+    # The slots of a busy peer count too, because it can start the task as soon as one of them is free.
+    suitable = [store.sessions.records[each.peer] for each in peers if each.blocking_reason in ("", BUSY)]
     namespace = store.namespaces.records.get(task.namespace)
     max_running = 0 if namespace is None else namespace.running
     throttle = key_of(task)
@@ -72,7 +73,7 @@ def explain_task(store: Store, router: ArgumentRouter, task: Task) -> TaskExplan
         ahead=_ahead(store, task),
         priority_offset_ms=priority_offset_of(task),
         run_ms=expected_ms(store, task.current_handler),
-        slots=sum([slot_usage_for(store, session, task.current_handler).total for session in able]),
+        slots=sum([slot_usage_for(store, session, task.current_handler).total for session in suitable]),
         peers=peers,
         pauses=pauses.blocking_pauses(store, task),
         quota=(store.attempts_in(task.namespace), max_running) if max_running else None,

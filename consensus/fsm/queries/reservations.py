@@ -52,7 +52,11 @@ def assignment_candidates(
     starved: set[int] = set()
 
     def select(keys: SortedInts) -> Iterable[int] | None:
-        """Return the keys of one class to consider: those that can run, the first if it is starved, or None."""
+        """Return the sort keys of the tasks that one class contributes, or None to skip the class.
+
+        If only a lack of free resources blocks the class and its first task is starved, the class contributes just that
+        task, which is also added to `starved`.
+        """
         first = keys.head[0]
         task = by_seq[first & SEQ_MASK]
         reason = class_blocking_reason(store, task, session)

@@ -75,6 +75,7 @@ class ArgumentRouter:
     def signatures(self, handler: str, local: Declaration | None) -> Iterator[Signature | None]:
         """Yield each signature with which a new task could run, starting with that of the `local` declaration."""
         rollout = handler_rollout(self._store, handler)
+        # "" selects the oldest version of each declaration.
         versions = ("",) if rollout is None else active_variants(rollout)
         for declaration in self.declarations(handler, local):
             yield from (declaration.of_version(version).signature for version in versions)
@@ -220,6 +221,7 @@ class ArgumentRouter:
                 for version in allowed_versions(store, task, session)
                 if _accepts(record.declaration_on(session.peer), version, args)
             }
+        # If no live peer accepts the arguments, ask the latest declaration. It is checked for no particular peer ("").
         if route or _accepts(record.declared, version_for(store, task, ""), args):
             return route
         return None

@@ -229,6 +229,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         options = task.options
         labels = task.labels or {}
         submitted_ms = wall_ms_of(task.submitted_stamp)
+        # This is 0 for an unfinished task, which therefore does not match `ended_before_ms`.
         ended_ms = wall_ms_of(task.ended_stamp)
         parent, root = (None, None) if task.lineage is None else task.lineage.visible_in(self.lineage_scope)
         role = "" if task.runtime is None else task.runtime.workflow_role

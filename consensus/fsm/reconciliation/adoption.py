@@ -87,7 +87,10 @@ def _staged_in(offline_result: OfflineResult) -> list[effects.Operation]:
 
 
 def revive(store: Store, task: Task) -> None:
-    """Move an ended task back to the unfinished tasks, so that a minority partition's result can replace its own."""
+    """Move an ended task back to the unfinished tasks, so that a minority partition's result can replace its own.
+
+    The task is left held and fully indexed, and the caller must pass it to `adopt` in the same log entry.
+    """
     revive_task(store, task)
     task.state = State.HELD  # Keep the task out of the ready queue.
     store.tasks.put(task)
@@ -97,6 +100,7 @@ def revive(store: Store, task: Task) -> None:
 
 def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     """Make the attempt from a minority partition the running attempt of its task, in place of any other."""
+    # The handler of a replaced attempt may still run, so it keeps its locks and resources until it has stopped.
     transitions.keep_until_stopped(store, task, needs_stack=False)
     transitions.stop(store, task)
     store.timers.stop_expiry(task)

@@ -47,7 +47,8 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
     """Submit a task that merges two conflicting results.
 
     Its handler receives the majority's result as the keyword argument `cluster` and the minority's result as `island`.
-    If the task is gone or has no merge handler, the conflict is left to an operator.
+    The arguments are `$result` references to two placeholder dependencies, which hold those results. If the task is
+    gone or has no merge handler, the conflict is left to an operator.
     """
     task = current_task(store, conflict)
     options = conflict.options
@@ -74,7 +75,8 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
     )
     _submit(store, new, task)
     conflicts.set_phase(store, conflict, "merging", new.id)
-    # `_commit_merged` uses this to detect that the task has got another outcome during the merge.
+    # `_commit_merged` uses this to detect that the task has got another outcome during the merge. No index uses the
+    # field, and `set_phase` has already marked the record as changed.
     conflict.merge_base = task.end_seq
 
 
@@ -116,9 +118,9 @@ def _store_result(store: Store, result: bytes | None) -> TaskId:
     A merge or compensation task lists the ID as a dependency in order to receive the result as an argument. `result` is
     None for an attempt that has failed, and the placeholder is then a failed dependency.
     """
-    name = _new_id(store)
-    restore_tombstone(store, FinishedDependency(name, State.FAILED if result is None else State.SUCCEEDED, result))
-    return name
+    task_id = _new_id(store)
+    restore_tombstone(store, FinishedDependency(task_id, State.FAILED if result is None else State.SUCCEEDED, result))
+    return task_id
 
 
 def _new_id(store: Store) -> TaskId:
@@ -130,7 +132,7 @@ def _new_id(store: Store) -> TaskId:
     store.now.reconciled += 1
     numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
     task = ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
-    shard = store.shard.records.get("")
+    shard = store.shard.records.get("")  # The record of this Raft group's own shard, or None in an unsharded cluster.
     return task if shard is None or shard.name == shard.default else ulid.with_tag(task, derive_tag(shard.name))
 
 
@@ -161,6 +163,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     elif cluster is None or conflict.cause == "key_reused":
         conflicts.settle(store, conflict, "cluster")  # The cluster has no task that could take the result.
     elif conflict.island.state is FAILED or _has_majority(store, conflict):
+        # An interrupted attempt has no result to keep, and with `keep_majority`, the majority's outcome wins.
         conflicts.settle(store, conflict, "cluster")
     elif cluster.state is FAILED or (rule == "keep_first" and cluster.state not in TERMINAL_STATES):
         accept_island_result(store, conflict)  # The cluster's attempt has failed, or will end after the minority's.
@@ -342,7 +345,7 @@ def resolve(store: Store, command: ResolveConflict) -> Done:
 
 
 def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> None:
-    """Reject a resolution that is not possible for a conflict."""
+    """Reject a resolution that is not possible for a conflict. `keep` is the HTTP field that names the resolution."""
     options = conflict.options or conflicts.DEFAULT_OPTIONS
     if command.resolution == "island" and conflict.offline_result is not None:
         # This raises `Rejection` if the result cannot be replaced.

@@ -109,7 +109,8 @@ def _is_end_of(task: Task, offline_result: OfflineResult) -> bool:
     if runtime is not None and runtime.island_stamp:  # The task has ended with an uploaded attempt, at this time.
         # `adoption._begin` has stored that time as at least 1.
         return runtime.island_stamp == max(1, offline_result.ended_stamp) and task.peer == offline_result.peer
-    # The attempt began before the partition, and its `Finish` may have committed without the peer learning of it.
+    # Only an attempt that began before the partition has a fencing token. Its `Finish` may have committed without the
+    # peer learning of it. The state must match too, because the task could have been cancelled during that attempt.
     has_failed = any(isinstance(op, SetError) for op in offline_result.ops)
     expected = State.FAILED if has_failed else State.SUCCEEDED
     return bool(offline_result.fence) and task.fence == offline_result.fence and task.state is expected
@@ -140,7 +141,8 @@ def create(
     assert match.cause is not None
     store.now.reconciled += 1
     task = match.task
-    # The cluster's record identifies the task best, but the options are those with which the uploaded attempt ran.
+    # The namespace, handler and principal come from `known`, which prefers the cluster's record. The options come from
+    # `submitted`, which prefers the submission with which the uploaded attempt ran. Both are None if neither exists.
     known = task if task is not None else offline_result.new
     submitted = offline_result.new or task
     options = (submitted and submitted.options and submitted.options.partition) or DEFAULT_OPTIONS
@@ -214,7 +216,10 @@ def record_ended_tasks(store: Store) -> None:
 
 
 def next_expiry(store: Store, timer: tuple[int, int]) -> int:
-    """Return the cluster monotonic time (ms) at which a settled conflict is deleted, or 0 if the table is too large."""
+    """Return the cluster monotonic time (ms) at which a settled conflict is deleted.
+
+    `timer` is the conflict's (expiry time, number). While the table is too large, the result is 0, which means at once.
+    """
     until, _ = timer
     tables = store.reconciliation
     has_too_many = len(tables.conflicts.records) > CONFLICTS_MAX or tables.index.size > CONFLICT_BYTES_MAX

@@ -53,7 +53,8 @@ def reconcile(store: Store, command: Reconcile) -> Done:
         outcomes.append(_reconcile_one(store, episode, offline_result))
         episode.uploaded += 1
     if fresh or not episode.uploaded_stamp:
-        # The network partition may have continued since the first upload, so update its details.
+        # The network partition may have continued since the first upload, so update its details. A command that only
+        # repeats results of a completed upload leaves them as they are.
         episode.episode = command.episode
     if command.last and not episode.uploaded_stamp:
         episode.uploaded_stamp = store.now.stamp
@@ -100,6 +101,7 @@ def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineR
     """Reject a result that cannot be applied now, but that the peer can upload again later."""
     if conflicts.is_full(store):
         raise Rejection("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
+    # A result for another shard could never be applied here, so it passes, and `_reconcile_one` reports it as rejected.
     if offline_result.new is not None and not _is_foreign(store, offline_result):
         check_owned(store, (offline_result.new.namespace,))  # If the shard is not active yet, the peer retries.
     # A task that is not in the state may have ended earlier, so the uploader has searched its history for it. That

@@ -56,9 +56,11 @@ class BlobPool:
         self.by_namespace: LargeGroups[str, int] = LargeGroups()
         self.references: Counts[BlobId] = Counts()
         self.size_bytes = 0
+        """The total size of the blobs in `references`. Each blob counts once."""
         self.namespace_bytes: Counts[str] = Counts()
         """The size of the blobs to which the rows of each namespace refer."""
         self._namespace_references: Counts[tuple[str, BlobId]] = Counts()
+        """The references by (namespace, blob), so that `namespace_bytes` counts a blob once per namespace."""
 
     def adjust(self, record: HistoryBlobs, change: int) -> None:
         """Add or remove the references of one row. A blob's size counts once, however many rows refer to it."""
@@ -86,13 +88,16 @@ class BlobIndex:
         self.records: dict[BlobId, BlobRecord] = {}
         """The records of the `blobs` table."""
         self.references: Counts[BlobId] = Counts()
+        """The number of all references to each blob, including those from the history."""
         self._users: dict[BlobId, Counts[str]] = {}
         """The references to each blob, by the task ID or the schedule that has them."""
         self.unreferenced: SortedSet[tuple[int, BlobId]] = SortedSet()
         """(deletion time, ID) of each blob to which nothing refers."""
         self.ordinary = BlobPool()
+        """The references from the history's ordinary pool. `failures` has those from its pool of failures."""
         self.failures = BlobPool()
         self.size_bytes = 0
+        """The size of all registered blobs, referenced or not. `_namespace_bytes` splits it by namespace."""
         self._namespace_bytes: Counts[str] = Counts()
 
     def pool_of(self, is_failure: bool) -> BlobPool:
@@ -107,7 +112,7 @@ class BlobIndex:
         return [record for blob, record in self.records.items() if self.references.get(blob, 0) > history.get(blob, 0)]
 
     def users_of(self, blobs: Iterable[BlobId], limit: int | None = None) -> list[str]:
-        """Return up to `limit` of the tasks that refer to the blobs, by ID, and the schedules, as `schedule:NAME`."""
+        """Return up to `limit` users of the blobs. A user is a task ID, or `schedule:NAME` for a schedule."""
         found: set[str] = set()
         for user in chain.from_iterable(self._users.get(blob, ()) for blob in blobs):
             if len(found) == limit:

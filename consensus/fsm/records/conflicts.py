@@ -173,4 +173,5 @@ class ConflictIndex:
             self.disputed.adjust(conflict.task, conflict.number, change)
         if conflict.awaits:
             self.awaiting.adjust(conflict.awaits, conflict.number, change)
+            # If the awaited task has already ended, its end will not wake the conflict, so the conflict is due at once.
             self.due.include(conflict.number, change > 0 and not is_awaited_live)

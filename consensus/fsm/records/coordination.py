@@ -331,6 +331,7 @@ class BarrierIndex:
         self.current: Lookup[Address, int] = Lookup()
         """The number of each vote, and of the current generation (round) of each barrier."""
         self.addresses: SortedIndex[Address] = SortedIndex()
+        """The keys of `current` in order, for listing barriers and votes."""
         self.parties: Lookup[tuple[Address, str], int] = Lookup()
         """Maps (barrier, participant name) to the ID of that participant's arrival record."""
         self.members: Groups[int, int] = Groups()
@@ -340,6 +341,7 @@ class BarrierIndex:
         self.timers: SortedIndex[tuple[int, int]] = SortedIndex()
         """(timeout or deletion time, number) for each generation."""
         self.vote_timers: SortedIndex[tuple[int, int]] = SortedIndex()
+        """(timeout or deletion time, number) for each vote."""
 
     def adjust_generation(self, generation: BarrierGeneration, change: int) -> None:
         if generation.is_current:

@@ -139,7 +139,7 @@ class HistoryIndex:
             if change > 0:
                 ranking.changed[share.namespace] = share
         if share.floor:  # A lack of capacity has expired the rows up to this `end_seq`.
-            self._copied_floors = None
+            self._copied_floors = None  # `floors` makes a new copy, because other threads may still use the old one.
             if change > 0:
                 self._floors[share.id] = share.floor
             else:
@@ -148,7 +148,8 @@ class HistoryIndex:
     def add_usage(self, share: HistoryShare, size_bytes: int, tasks: int) -> None:
         """Change the totals of a share and of its pool together. The amounts can be negative.
 
-        The caller must have touched the share. The rankings only note it, and sort it again when they are next asked.
+        The caller must have marked the share as changed with `touch`, so that the state hash is updated. The rankings
+        only note the share in `changed`, and the next `find_largest` ranks it again.
         """
         share.size_bytes += size_bytes
         share.tasks += tasks

@@ -45,6 +45,7 @@ def seq_in(number: int) -> int:
 def order_key(task: Task) -> int:
     """Return a task's sort key in its queue: its priority, then the time at which it became ready, then its `seq`."""
     runtime = task.runtime
+    # `is_plain` means that both `sort_priority` and `priority_offset_of` are certain to return 0.
     is_plain = task.options is None and not task.priority
     if is_plain and runtime is not None:
         is_plain = not (runtime.position.boost_ms or runtime.position.is_promoted or runtime.inherited.priority)
@@ -134,7 +135,7 @@ def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts])
         if not keys.head or keys.bisect_left(_end_of(PROMOTED)) >= MAX_PROMOTED:
             continue
         # The first task of each priority is its oldest, so the search jumps from one priority to the next.
-        position = keys.bisect_left(_end_of(priority))
+        position = keys.bisect_left(_end_of(priority))  # This skips the tasks that have at least `priority`.
         while position < len(keys):
             first = keys[position]
             lower = priority_in(first)

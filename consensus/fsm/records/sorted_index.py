@@ -207,7 +207,8 @@ class IdIndex:
         """Add a task. Return False and change nothing if the number is already present."""
         chunk = bisect_right(self._bounds, number)
         numbers = self._numbers[chunk]
-        # Sequence numbers arrive in order, and searching an array is slow because it creates an object for each probe.
+        # Sequence numbers arrive in order, so a number that belongs at the end skips the search. Searching an array is
+        # slow, because it creates an object for each probe.
         position = len(numbers) if numbers and numbers[-1] < number else bisect_right(numbers, number)
         if position and numbers[position - 1] == number:
             return False

@@ -41,7 +41,7 @@ class StagedTask(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
 class StagingIndex:
     def __init__(self) -> None:
         self.due: SortedIndex[tuple[int, TaskId]] = SortedIndex()
-        """(fencing token, parent) of the attempts that have ended."""
+        """(fencing token, parent) of the ended attempts whose staged tasks housekeeping must create or discard."""
         self.by_parent: LargeGroups[TaskId, tuple[int, TaskId]] = LargeGroups()
         """(position, ID) of each parent's staged tasks."""
         self.needed: Counts[TaskId] = Counts()
@@ -51,6 +51,7 @@ class StagingIndex:
         self.namespaces: Counts[str] = Counts()
         """The number of staged tasks in each namespace, which already count towards its quota."""
         self.throttles: Counts[ThrottleKey] = Counts()
+        """The number of staged tasks with each throttle. These throttles already count towards `THROTTLES_MAX`."""
 
     def adjust_attempt(self, record: StagingRecord, change: int) -> None:
         if record.state != "open":

@@ -42,9 +42,9 @@ class UpdateIndex:
         self.by_key: Groups[tuple[TaskId, str], int] = Groups()
         """The update numbers by (run, idempotency key). An update is listed under its first and its current run."""
         self.by_submission: Groups[tuple[str, str], int] = Groups()
-        """The updates with start by their namespace and key."""
+        """The numbers of the updates with start, which may start their workflow, by (namespace, idempotency key)."""
         self.pending: LargeGroups[TaskId, int] = LargeGroups()
-        """The updates by their current run, which has yet to answer them."""
+        """The update numbers by the ID of the workflow that has the update now, and has yet to answer it."""
 
     def adjust(self, update: UpdateRecord, change: int) -> None:
         """Add or remove a pending update. It has two runs once a workflow has passed it on to its next run."""

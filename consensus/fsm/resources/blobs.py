@@ -159,6 +159,7 @@ def report(store: Store, command: ReportBlobs) -> None:
             record.holders.pop(command.peer, None)
             if is_held:
                 record.holders[command.peer] = command.disk
+            # `awaited` has the voters that must copy a new blob. Emptying it marks the blob as usable.
             if record.count_copies(record.awaited) >= majority_of(record.awaited):
                 record.awaited = {}
 
@@ -173,7 +174,8 @@ def delete(store: Store, timer: tuple[int, BlobId]) -> None:
 def history_budget(store: Store, is_failure: bool) -> int:
     """Return how many bytes of blobs a pool of the history may keep, so that new tasks have room.
 
-    Failures may keep half of the limit, and the other rows half of what the failures leave.
+    Failures may keep half of the limit, and the other rows half of what the failures leave. With a limit of 100 MB and
+    20 MB in failures, the budget is 50 MB for the failures and 40 MB for the other rows.
     """
     return max(0, store.bounds.blob_bytes - (0 if is_failure else store.blob_index.failures.size_bytes)) // 2
 
@@ -220,5 +222,7 @@ def _expire_early(store: Store, is_failure: bool) -> None:
         retention.report_early_expiry(store, store.history.shares.records[is_failure, largest], 1, "blob_bytes")
     for footprint in record.rows:
         retention.delete_rows(store, footprint)
-    if own_row.tasks:  # The archive of a task may have a copy, which refers to the blobs too.
+    # `tasks` is 0 for the row of a named record. A task's archive may also have a copy in the replicated state, which
+    # refers to the blobs too.
+    if own_row.tasks:
         archive.drop_copy(store, record.task)

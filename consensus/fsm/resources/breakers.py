@@ -70,8 +70,8 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
     # A breaker has no record until an attempt fails, so that healthy handlers cost nothing.
     if totals.failed or ("handler", handler) in records:
         _update_breaker(store, "handler", handler, task.fence, totals)
-    # Any failure creates or extends the `ALL_PEERS` marker. While it exists, the outcomes of all peers are counted, so
-    # that they can be compared.
+    # Any failure creates or extends the `ALL_PEERS` marker, if peers have breakers (`rule`). While it exists, the
+    # outcomes of all peers are counted, so that they can be compared. A peer with a record is counted in any case.
     if rule is not None and totals.failed:
         _set_due(store, _get_or_create(store, "peers", "", rule), store.now.elapsed + rule.window_ms)
     if ALL_PEERS in records or ("peer", task.peer) in records:
@@ -141,7 +141,11 @@ def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
 
 
 def _should_open(store: Store, breaker: Breaker) -> bool:
-    """Return whether a closed breaker has seen too many failures. A peer's opens only if the others are healthy."""
+    """Return whether a closed breaker has seen too many failures.
+
+    A peer's breaker opens only if the other peers are healthy, which means that they have enough successes and a low
+    failure rate. Otherwise, the failures are attributed to the handlers rather than to the peer.
+    """
     elapsed = store.now.elapsed
     rule = breaker.rule
     is_failing = should_trip(rule, window_totals(breaker.slots, rule, elapsed))
@@ -151,7 +155,7 @@ def _should_open(store: Store, breaker: Breaker) -> bool:
     totals = [window_totals(other.slots, other.rule, elapsed) for other in others if other is not None]
     succeeded = sum([other.succeeded for other in totals])
     failed = sum([other.failed for other in totals])
-    has_enough_successes = succeeded >= rule.failures
+    has_enough_successes = succeeded >= rule.failures  # The minimum number of failures serves as this minimum too.
     # The failure rate of the other peers must be below `rule.percent / HEALTHY_RATE_DIVISOR`, without a division.
     has_low_failure_rate = failed * 100 * HEALTHY_RATE_DIVISOR < rule.percent * (succeeded + failed)
     return has_enough_successes and has_low_failure_rate

@@ -16,7 +16,8 @@ _RELEASE = re.compile(r"[0-9]+(\.[0-9]+)*")
 def record_build(store: Store, peer: str, build: str) -> None:
     """Record the build with which a peer opens its session.
 
-    A new build is also appended to `builds`, which keeps at most `MAX_UNUSED_BUILDS` that no peer runs.
+    A new build is also appended to `builds`, from whose order `rank_build` tells which of two builds of one release is
+    older. Of the builds that no peer runs, only the latest `MAX_UNUSED_BUILDS` are then kept.
     """
     now = store.now
     if now.peer_builds.get(peer, "") == build:

@@ -102,6 +102,7 @@ def delete(store: Store, old: KvRecord, kind: str = "expired") -> None:
 
 def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord:
     """Return the record of a counter after an increment. A missing counter starts at 0."""
+    # The caller fills in the version and the author. An existing counter keeps its expiry time and its session.
     old = old or KvRecord(change.namespace, change.key, b"0", 0, 0, "", "")
     digits = old.value.removeprefix(b"-")
     # The length is checked first, because `int` raises an error for a very long number.

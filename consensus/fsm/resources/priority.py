@@ -45,6 +45,7 @@ SMOOTHING_BITS = 3
 
 def record_run_time(store: Store, task: Task) -> None:
     """Add a successful attempt to the moving average of its handler's run time."""
+    # A task without a runtime cannot be running its failure handler, so the property need not be called.
     handler = task.handler if task.runtime is None else task.current_handler
     duration = attempt_duration_ms(task, store.now.stamp) << FRACTION_BITS
     known = store.run_times.records.get(handler)
@@ -53,6 +54,7 @@ def record_run_time(store: Store, task: Task) -> None:
         if handler in store.handlers.records:
             store.run_times.put(RunTime(handler, duration))
         return
+    # The mean moves an eighth of the way to the new duration. Both are fixed-point numbers of milliseconds.
     change = (duration - known.mean) >> SMOOTHING_BITS
     if change:
         store.run_times.touch(handler)
@@ -123,7 +125,8 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
     if store.ready.has_lower_priority(task, priority):
         queues += store.ready.queued_with(task)
     found = [oldest_below(priority, ready_before, queues)]
-    # `priority + 1` includes the task's own priority in the search.
+    # A task with a rank also overtakes the workflows and children that became ready before it. `oldest_below` searches
+    # the priorities below its first argument, so `priority + 1` includes the task's own.
     if task.start_rank:
         workflow_queues = store.ready.queued_with(task, only_workflows=True)
         found.append(oldest_below(priority + 1, min(ready_before, task.ready_elapsed), workflow_queues))
@@ -207,7 +210,11 @@ def _dependents_first(waiting: list[Task]) -> list[Task]:
 
 
 def urgency_of(store: Store, task: Task) -> Urgency:
-    """Return what a task passes on to its dependencies: its own urgency, combined with what it has inherited."""
+    """Return what a task passes on to its dependencies: its own urgency, combined with what it has inherited.
+
+    For example, a task that runs for 2 s and has a 5 s chain of dependents passes on a `tail_ms` of 7 s. Its
+    `latest_ms` is the time by which it must start to meet both its own deadline and those of its dependents.
+    """
     run_ms = expected_ms(store, task.current_handler)
     runtime = task.runtime or EMPTY_RUNTIME
     tail_ms = min(MAX_CHAIN_BOOST_MS, run_ms + runtime.inherited.tail_ms)
@@ -223,7 +230,8 @@ def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
     # stays above 0, which means "no deadline".
     latest_ms = max(1, urgency.latest_ms - expected_ms(store, task.current_handler)) if urgency.latest_ms else 0
     is_higher = urgency.priority > effective_priority(task)
-    # Small changes are ignored, because each one would be passed on through the whole graph.
+    # `tail_ms` is the expected run time of the longest chain of dependents. It must grow by a quarter and by `STEP_MS`,
+    # and the latest start must be new or `STEP_MS` earlier, because each change is passed on through the whole graph.
     is_longer = urgency.tail_ms >= old.tail_ms + max(STEP_MS, old.tail_ms // 4)
     is_nearer = bool(latest_ms) and (not old.latest_ms or latest_ms <= old.latest_ms - STEP_MS)
     if not (is_higher or is_longer or is_nearer):

@@ -40,6 +40,8 @@ def recompute_priorities(store: Store) -> None:
         if task is None or not (waiting or task.runtime):  # Without a runtime, it has inherited nothing to remove.
             continue
         budget -= 1 + len(waiting)
+        # A task with very many dependents keeps its values, or cancelling them one by one would take quadratic time.
+        # If the values change, the task's own dependencies must be recomputed too.
         if len(waiting) <= MAX_DEPENDENTS and _recompute(store, task, waiting):
             stack.extend(task.after)
 
@@ -54,7 +56,8 @@ def _recompute(store: Store, task: Task, waiting: Iterable[int]) -> bool:
     latest_ms = min((max(1, urgency.latest_ms - run_ms) for urgency in urgencies if urgency.latest_ms), default=0)
 
     old = (task.runtime or EMPTY_RUNTIME).inherited
-    # Only reductions matter here, because `propagate_urgency` passes on increases. Small ones are ignored.
+    # The two times change here only if the task has become less urgent by at least `STEP_MS`: its longest chain of
+    # dependents is shorter, or its latest start is later or gone (0). `propagate_urgency` handles the other direction.
     is_shorter = old.tail_ms - tail_ms >= STEP_MS
     is_later = bool(old.latest_ms) and (not latest_ms or latest_ms - old.latest_ms >= STEP_MS)
     if priority == old.priority and not is_shorter and not is_later:

@@ -184,7 +184,8 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
         return
     new = window_totals(rollout.new_stats.slots, rule, elapsed)
     old = window_totals(rollout.old_stats.slots, rule, elapsed)
-    # This compares the two failure rates, multiplied out to avoid a division.
+    # Any failure is worse than none. Otherwise, this compares the two failure rates, multiplied out to avoid a
+    # division. `sum` adds the successes and the failures of a window.
     is_worse = not old.failed or new.failed * sum(old) > old.failed * sum(new)
     if should_trip(rule, new) and is_worse:
         reason = coded("rollout.failing", failed=new.failed, total=sum(new), variant=rollout.new)
@@ -193,7 +194,8 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
 
 def _finish(store: Store, rollout: RolloutRecord, state: RolloutState, principal: str, reason: Detail) -> None:
     """Move a rollout to its final state. Its totals stay, but its windows are no longer needed."""
-    # The state decides which version a task needs, so `edit` makes the peers check the handler's ready tasks again.
+    # The state decides which version a task needs, so `edit` makes the peers check the handler's ready tasks again. It
+    # also marks the record as changed, which covers the assignments after the block.
     with store.rollouts.edit(rollout):
         rollout.state = state
     rollout.old_stats = _without_window(rollout.old_stats)

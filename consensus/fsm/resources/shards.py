@@ -137,7 +137,8 @@ def transfer(store: Store, command: TransferNamespace) -> None:
 def record_owners(store: Store, command: RecordOwners) -> None:
     """Adopt what other shards know about the groups of the shards and the owners of the namespaces.
 
-    If another group has replaced this one, this one stops serving. A record with an older epoch is ignored.
+    If another Raft group has replaced this one after a recovery, this one stops serving. An owner record is adopted
+    only if its epoch, which increases with each transfer of the namespace, is above the known one.
     """
     local = _local(store)
     now = store.now

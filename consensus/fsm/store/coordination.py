@@ -39,7 +39,9 @@ class Leases:
         self.keys: Groups[str, ValueKey] = Groups()
         """The key-value entries of each lease."""
         self.orphaned_requests: SortedSet[int] = SortedSet()
+        """The lock tickets and barrier arrivals that housekeeping must remove, because their lease has ended."""
         self.orphaned_keys: SortedSet[ValueKey] = SortedSet()
+        """The key-value entries that housekeeping must remove, because their lease has ended."""
 
     def is_alive(self, lease: str) -> bool:
         """Return whether a lease is that of a live session or of a running attempt."""

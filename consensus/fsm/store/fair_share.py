@@ -56,6 +56,7 @@ class FairScheduler(Generic[C]):
         self._namespace = namespace
         self._clock_key = ("clock", "", "") if namespace is None else ("queue_clock", namespace, "")
         self.clock = 0
+        """The highest virtual time at which a task has started. A member that becomes active starts no earlier."""
         self.members: dict[str, C] = {}
         """The namespaces or queues that have ready tasks, by name."""
         self._active: SortedIndex[tuple[int, str]] = SortedIndex()
@@ -75,8 +76,9 @@ class FairScheduler(Generic[C]):
         self.members[member.name] = member
         if is_loading:
             return
-        # A member that was ahead of the clock when it became idle is in `_idle`, and resumes from its stored time
-        # unless the clock has passed it. Any other has no stored time, and starts at the clock.
+        # A member whose virtual time was ahead of the clock when it became idle is in `_idle`, and resumes from its
+        # stored time unless the clock has passed it. Any other has no stored time (0), and starts at the clock. The
+        # lookup is therefore needless while `_idle` is empty.
         recorded = self._stored_time(self._key(member.name)) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, member.name))

@@ -55,6 +55,7 @@ class HistoryTables:
 
         self.archive_copies = StateTable[TaskId, ArchiveCopy](ArchiveCopy, "task", index=self._index_copy)
         self.restored_parts = StateTable[tuple[TaskId, int], RestoredPart](RestoredPart, "task", "number")
+        """The parts received so far of each archive that is being restored to the replicated state."""
         self.copy_expiry: SortedIndex[tuple[int, TaskId]] = SortedIndex()
         """(expiry time, task ID) of each copy of an archive."""
 
@@ -62,6 +63,7 @@ class HistoryTables:
         self.shares = StateTable[ShareId, HistoryShare](HistoryShare, "id", index=self.index.adjust)
         self.blob_rows = StateTable[int, HistoryBlobs](HistoryBlobs, "end_seq", index=blobs.count_history)
         self.purged = StateTable[int, PurgedBlock](PurgedBlock, "block")
+        """A bitmap of the purged tasks by `end_seq`, in blocks."""
 
     def complete_notifications(self, ended: Tombstone) -> None:
         """Record that all dependents of an ended task have been notified."""
@@ -111,13 +113,17 @@ class HistoryTables:
             return
         if tombstone.key:
             self._keys[tombstone.namespace, tombstone.key] = tombstone.id
-        # A tombstone without a row in the history only holds a result, and is deleted with its last dependent.
+        # An `end_seq` of 0 means that the tombstone has no row in the history. It only holds a result, and is deleted
+        # with its last dependent instead of expiring.
         if tombstone.end_seq:
             self.tombstone_expiry.append((tombstone.until_elapsed, tombstone.id, tombstone.end_seq))
         self._expect_removal(tombstone.until_elapsed)
 
     def _index_recent(self, recent: RecentRecord, change: int) -> None:
-        """Count a recent record, make it findable by its name, and queue its expiry."""
+        """Count a recent record, index it by its name and queue its expiry, or reverse this if `change` is -1.
+
+        A recent record keeps an archived row in the replicated state until every peer has it in its history.
+        """
         row = recent.row
         self.recent_bytes += change * (len(row.name) + len(row.data))
         self.recent_expiry.adjust((recent.until_elapsed, row.end_seq), change)

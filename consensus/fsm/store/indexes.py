@@ -132,6 +132,7 @@ class KeyIndex:
 
     def get(self, key: Key) -> TaskId | None:
         """Return the ID of the task that has a key, or None."""
+        # The key of a packed task is in `_by_hash`, and every other key is in `_by_key`.
         task = self._by_key.get(key)
         if task is not None or not self._by_hash.size:
             return task

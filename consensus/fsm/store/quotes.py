@@ -12,6 +12,7 @@ _ESCAPED = re.compile(r"[\\\x00-\x1f\x7f-\xa0\xad\u200b-\u200f\u2028-\u202f\u206
 
 def quoted(name: str) -> str:
     """Format a name as a Python string literal, such as `'Zürich'` or `"o'clock"`."""
+    # `ascii` returns the character's escape sequence in quotes, which the slice removes.
     shown = _ESCAPED.sub(lambda found: ascii(found[0])[1:-1], name)
     if "'" in name and '"' not in name:
         return f'"{shown}"'

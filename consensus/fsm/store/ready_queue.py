@@ -190,7 +190,7 @@ class ReadyQueue:
         self.added: dict[int, SchedulingClass] = {}
         """The `start_key` and class of each task that the current log entry has added and not removed again."""
         self.removed: dict[int, SchedulingClass] = {}
-        """The same for the earlier tasks that it has removed."""
+        """The `start_key` and class of each task that was ready before the current log entry, which has removed it."""
         self._shares = shares
         self._weight_of = weight_of
         self._last_fence = last_fence
@@ -198,6 +198,7 @@ class ReadyQueue:
         self._namespaces: dict[str, NamespaceNode] = {}
         self._classes: dict[ClassKey, SchedulingClass] = {}
         self._loading = False
+        """Whether a snapshot is being restored, which lasts from `begin_loading` to `end_loading`."""
 
     def adjust(self, task: Task, change: int) -> None:
         """Add a task if `change` is 1, or remove it if `change` is -1.
@@ -210,11 +211,12 @@ class ReadyQueue:
         is_plain = task.options is None and task.runtime is None
         key = (task.namespace, task.queue, task.handler) if is_plain else _class_key(task)
         task_class = self._classes.get(key) or self._create_class(key, task)
+        # A started workflow keeps its handler version, so the tasks of its class may need different code.
         if task.runtime is not None and task.runtime.has_journal:
             task_class.may_be_pinned = True
         sort_key = order_key(task)
         # Workflows and their children are indexed twice. `by_wait` has the `order_key`, with which the task that has
-        # waited longest is found, and `keys` has the `start_key`, which the subtraction yields.
+        # waited longest is found, and `keys` has the `start_key`, which also ranks the workflows by when they started.
         if task_class.by_wait is not None:
             task_class.by_wait.adjust(sort_key, change)
             sort_key -= rank_offset_of(task)

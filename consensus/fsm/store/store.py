@@ -161,6 +161,7 @@ class Store(Tables):
         """The cluster-wide limits. This is the single record of the `limits` table."""
         self.limits.put(self.bounds)
         self.changes = changes = ScopeChanges()
+        """The scopes, such as peers and namespaces, that `ClaimableTasks` must evaluate again after this log entry."""
 
         # The peers, and the operations that they have proposed.
         self.sessions = StateTable[str, PeerSession](PeerSession, "peer", index=changes.note_session)
@@ -183,6 +184,8 @@ class Store(Tables):
         """Task counts for each namespace that has unfinished tasks."""
         self._task_bytes = 0
         """The part of `live_bytes` that the unfinished tasks and the templates of schedules take."""
+        # `attach` and `detach` update the indexes that list a task for as long as it is unfinished. `enter` and
+        # `leave` update those of its current state, so a transition calls `leave` before the change and `enter` after.
         self.attach = partial(self._index_task, 1)
         self.detach = partial(self._index_task, -1)
         self.enter = partial(self._index_state, 1)
@@ -235,6 +238,7 @@ class Store(Tables):
             self.workflows.chunks,
             self.staging.tasks,
         ]
+        """The tables in which `end_entry` counts the changed records, to decide whether to update the state hash."""
 
         # The log entry that is being applied.
         self.level: int = OLDEST
@@ -247,7 +251,7 @@ class Store(Tables):
         self.early_notifications = 0
         """The number of notification steps that the claims in the current log entry have performed."""
         self.is_routine = True
-        """Whether the current log entry has only commands from `dispatch.ROUTINE`."""
+        """Whether the current log entry has only `dispatch.ROUTINE` commands, which a follower may apply late."""
         self.next_runs: list[NextRun] = []
         """The workflows to create before the next command. They already have signals."""
         self.stale_priorities: dict[TaskId, None] = {}
@@ -483,7 +487,8 @@ class Store(Tables):
     def _index_task(self, change: int, task: Task) -> None:
         """Update the indexes that do not depend on a task's state (`attach` and `detach`).
 
-        The idempotency key of an ended task is not removed, because it passes to the task's tombstone.
+        The idempotency key of an ended task is not removed, because it passes to the task's tombstone. Only the hash
+        under which a packed task's key was indexed is removed, and the tombstone then adds the full key.
         """
         # Many tasks have the same names, and each was decoded with copies of its own.
         task.handler = intern(task.handler)
@@ -492,7 +497,7 @@ class Store(Tables):
         self._count_task(task, change)
         if task.key and change > 0:
             self.tasks.keys[task.namespace, task.key] = task.id
-        elif task.key:  # The key of a packed task is indexed by its hash, which a tombstone cannot use.
+        elif task.key:
             self.tasks.keys.discard_hash(task)
         # The options can hold arguments too. Without options, a quick search for the marker rules out blobs.
         if task.options is not None or has_marker(task.args, REFERENCE_MARKER):
@@ -523,6 +528,7 @@ class Store(Tables):
         counts.live += change
         if not counts.live:
             del self.namespace_counts[task.namespace]
+        # For a task without options and labels, `live_bytes_of` would only return the size of the arguments.
         size_bytes = live_bytes_of(task) if task.options or task.labels else len(task.args)
         if task.runtime is not None:
             size_bytes += task.runtime.published_bytes
@@ -533,7 +539,7 @@ class Store(Tables):
     def _index_state(self, change: int, task: Task) -> None:
         """Update the indexes for a task's current state. Call `leave` before changing the state, and `enter` after."""
         state = task.state
-        name = state + task.queue
+        name = state + task.queue  # This is unambiguous, because no state name is a prefix of another.
         counts = self.namespace_counts[task.namespace]
         count = counts.by_queue[name] = counts.by_queue.get(name, 0) + change
         if not count:
@@ -559,14 +565,17 @@ class Store(Tables):
 
         if state is SCHEDULED or (state is RUNNING and task.due_ms):  # For a running task, `due_ms` is its timeout.
             self.timers.adjust(task, change)
-        # The usual task is not held, and need not be removed from indexes that are empty.
+        # Only a task that is held or has a `reason` can enter the indexes of held tasks. Any other task can at most
+        # leave them, which is needless while both are empty.
         if state is HELD or task.reason or self.held.parked or self.held.by_root:
             self.held.adjust(task, change)
 
     def _index_ready(self, task: Task, change: int) -> None:
         """Add a ready task to the ready queue or to its throttle's queue, or remove it.
 
-        A task is in no queue while it waits for its unique key, its schedule or a stopping attempt.
+        A task is in no queue while it waits for its turn (`key_turn`) behind another task with its unique key or
+        schedule, or while it waits for a stopping attempt. A workflow that already holds its throttle needs no
+        admission, and goes to the ready queue.
         """
         if task.key_turn or self.awaits_stop(task):
             return

@@ -64,6 +64,7 @@ class StateTable(Generic[K, R]):
         """Adds a record to the in-memory indexes when it is called with 1, and removes it when called with -1."""
         self.records: dict[K, R] = {}
         self.hashes: dict[K, int] = {}
+        """The hash of each record at the latest `rehash`, which subtracts it once the record has changed."""
         self.touched: dict[K, None] = {}
         """Keys of the records changed since they were last hashed."""
         self.touch: Callable[[K], object] = self.touched.setdefault
@@ -72,6 +73,7 @@ class StateTable(Generic[K, R]):
         For speed it is normally a plain dict method. During a snapshot it also saves the record's old value.
         """
         self._saved: dict[K, bytes] | None = None
+        """The old encoding of each record that has changed since a snapshot began, or None outside a snapshot."""
 
     def put(self, record: R) -> None:
         """Insert or replace a record."""
@@ -223,7 +225,9 @@ class Tables:
         for name, table in tables.items():
             table.name = name
         self._hash = 0
+        """The sum of all record hashes at the latest `rehash`."""
         self._touched = [table.touched for table in tables.values()]
+        """Each table's own `touched` dict, not a copy. `rehash` skips the tables whose dict is empty."""
 
     def rehash(self) -> None:
         """Update the state hash for all records that changed since the last update."""

@@ -106,9 +106,10 @@ class HeldTasks:
         """The tasks that have a parent or a schedule, by the ID of their root. These may keep other work waiting."""
 
     def adjust(self, task: Task, change: int) -> None:
-        """List a task that enters a held state (`change` is 1), and remove one that enters another or leaves (-1).
+        """Update the indexes for a task that enters a state (`change` is 1) or leaves one (-1).
 
-        `reason` is None for a removal. `set_in_group` then removes the task, or does nothing if it is not listed.
+        Only a task that enters a held state is listed. In every other case `reason` is None, so `set_in_group` removes
+        the task if it is listed.
         """
         reason = task.reason if change > 0 and is_held(task) else None
         # A task that leaves its state is removed from `parked` whatever its current reason is.

@@ -48,6 +48,7 @@ class TaskRecords(MutableMapping[TaskId, Task]):
         self.packed_forms: dict[TaskId, bytes] = {}
         """The packed form of each task that was unpacked, until the task is hashed or packed again."""
         self.seqs = IdIndex()
+        """The ID of each task, packed or not, in the order of `seq`."""
         self.by_seq = TasksBySeq(self)
         self.is_applying = False
         """Whether an entry is being applied, so that the caller may change the tasks that it reads."""

@@ -77,8 +77,9 @@ class ThrottleIndex:
         self.held_back: Counts[str] = Counts()
         """The number of ready tasks that throttles hold back, by namespace."""
         self.suspects: set[WaitNode] = set()
-        """The tasks and throttles whose waits the current log entry has changed."""
+        """The tasks and throttles whose waits the current log entry has changed, to be checked for a deadlock."""
         self._loading = False
+        """Whether a snapshot is being restored. No task is admitted until `end_loading`."""
 
     def check_capacity(self, tasks: Sequence[NewTask], reserved: Collection[ThrottleKey] = ()) -> None:
         """Reject tasks that would exceed the maximum number of throttles, together with those of staged tasks.
@@ -135,7 +136,10 @@ class ThrottleIndex:
             self._rebalance(key)
 
     def list_blocking_holders(self, key: ThrottleKey) -> Collection[TaskId]:
-        """List the holders of a throttle in any order if they fill its concurrency limit, `state.running`."""
+        """List a throttle's holders, in any order, if they fill its concurrency limit. Otherwise, list none.
+
+        `state.running` is that limit, or 0 if the throttle has none.
+        """
         state = self._table.records.get(key)
         if state is None:
             return ()
@@ -212,7 +216,8 @@ class ThrottleIndex:
         queue = self._queues[key]
         capacity = _capacity(state, queue)
         self.held_back.adjust(state.namespace, queue.admitted - capacity)
-        if queue.waiting.head and not capacity:  # The holders may be waiting for the tasks that are held back.
+        # If the throttle has ready tasks and admits none, its holders may be waiting for them, which is a deadlock.
+        if queue.waiting.head and not capacity:
             self.suspect(key)
         while queue.admitted > capacity:
             queue.admitted -= 1
@@ -295,7 +300,8 @@ def _find_next_check(state: ThrottleState, queue: ThrottleQueue, *, is_idle: boo
         return state.recent[0] + state.per_ms
     if queue.admitted >= len(queue.waiting):
         return None
-    # After the limit is lowered, several starts may have to expire before a task is admitted.
+    # `recent` has the start times, oldest first. After the limit is lowered, it can exceed the limit. With 5 starts and
+    # a limit of 3, no task is admitted until the third oldest, `recent[2]`, has left the window.
     surplus = max(0, len(state.recent) - state.starts)
     return state.recent[surplus] + state.per_ms
 

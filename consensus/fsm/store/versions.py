@@ -84,7 +84,7 @@ def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]
         for peer, session in sessions.items()
         if rollout.name in session.info.handlers
         for version in versions_of(session.info, rollout.name)
-        # Only the peers in the rollout's scope run its new version.
+        # Any peer can run the old version, but the new one counts only on a peer in the rollout's scope.
         if version == rollout.old or not scope or peer in scope
     }
     return [version for version in active_variants(rollout) if version not in available]
@@ -118,6 +118,7 @@ def sample_keys(store: Store, keys: SortedInts) -> Iterator[int]:
         return
     yield from islice(iter(keys), SCAN_LIMIT)
     end = len(keys) - SCAN_LIMIT
+    # The middle spans the positions from `SCAN_LIMIT` to `end`. Each log entry advances one batch, wrapping around.
     offset = SCAN_LIMIT + store.now.index * SCAN_LIMIT % (end - SCAN_LIMIT)
     yield from islice(keys.irange(keys[offset], None), min(SCAN_LIMIT, end - offset))
     yield from keys.irange(keys[end], None)

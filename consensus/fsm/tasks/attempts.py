@@ -53,7 +53,9 @@ def finish(store: Store, command: Finish) -> Done | None:
         if not isinstance(outcome, SetResult):
             raise Rejection("malformed.effects_without_result", field="ops")
         failure = effects.commit(store, task, [op for op in command.ops if not isinstance(op, OutcomeOp)])
-    if command.is_running and not has_effects:  # The peer reports a timeout, and the handler has not stopped yet.
+    # A peer that reports a timeout or requeues all its tasks does not wait for the handler to stop, so the attempt
+    # keeps its locks until then. Effects come only with a result, which means that the handler has returned.
+    if command.is_running and not has_effects:
         transitions.keep_until_stopped(store, task, needs_stack=False)
     elif store.leases.requests:
         release_attempt_locks(store, attempt_lease(task))
@@ -168,8 +170,8 @@ def set_priority(store: Store, command: SetPriority) -> None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)
     record_event(store, task, "prioritized", str(command.priority))
-    # The dependencies inherit a higher priority at once. The last argument is the first sequence number of a new
-    # submission, and there is none here, so it is above that of every task.
+    # The dependencies inherit a higher priority at once. The last argument is the `seq` from which tasks count as newly
+    # submitted. No task is new here, so it is above every existing `seq`.
     propagate_urgency(store, [task], store.now.seq + 1)
     # If the priority was lowered, the inherited priorities are recomputed at the end of the log entry.
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))

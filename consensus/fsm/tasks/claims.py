@@ -41,8 +41,10 @@ def claim(store: Store, command: Claim) -> Done:
         if task is None or task.state is not READY or task.started_attempts != attempts:
             fences.append("")
             continue
+        # A task without a `runtime` cannot be in its failure handler, so its `current_handler` is its `handler`.
         handler = store.handlers.records.get(task.handler if task.runtime is None else task.current_handler)
         if handler is not None and handler.declared is not None and handler.declared.options is not None:
+            # This precedes `_is_blocked`, so that a newly adopted throttle can hold back this very claim.
             _adopt_throttle(store, task, handler.declared.options.throttle)
         version = command.versions.get(task_id, "")
         if session.running >= session.slots or has_expired(store, task) or _is_blocked(store, task, session, version):

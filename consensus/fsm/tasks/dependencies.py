@@ -26,9 +26,9 @@ def notify_early(store: Store, task: Task) -> None:
     """Perform the pending notifications now, until `task` is no longer blocked.
 
     Housekeeping runs after all commands of a log entry. That is too late for a claim that follows the completion of the
-    task's last dependency in the same entry.
+    task's last dependency in the same entry. Notifications keep their order, so other tasks may be notified first.
     """
-    queue = store.history.notify_queue.head
+    queue = store.history.notify_queue.head  # This is not a copy. `notify_next` removes each task that it completes.
     while task.state is BLOCKED and queue and store.early_notifications < MAX_EARLY_NOTIFICATIONS:
         _, ended = queue[0]
         notify_next(store, store.history.tombstones.records[ended])

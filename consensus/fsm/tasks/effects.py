@@ -61,7 +61,8 @@ class StagedEffects(msgspec.Struct):
     def validate(self, staged: Sequence[Operation]) -> None:
         """Raise `Rejection` unless all side effects can be applied. The replicated state is not changed.
 
-        The validated effects are kept in this object for `apply`.
+        The validated effects are kept in this object for `apply`. After a rejection, `kind` names the kind of effect
+        that was rejected.
         """
         if stages := [op for op in staged if isinstance(op, StageTasks)]:
             tasks = tuple([new for stage in stages for new in stage.tasks])
@@ -83,6 +84,7 @@ class StagedEffects(msgspec.Struct):
         for arrival in [op for op in staged if isinstance(op, StagedArrival)]:
             if any((arrival.namespace, arrival.name) == (other.namespace, other.name) for other in self.arrivals):
                 raise Rejection("arrived_twice", name=arrival.name)
+            # The arrival has no lease, so that it still counts after the attempt has ended.
             self.arrivals.append(record_from(arrival, Arrive, key=key, lease=""))
             validate_arrival(self.store, self.arrivals[-1], preceding=len(self.arrivals) - 1)
         self.events = [op for op in staged if isinstance(op, CustomEvent)]

@@ -60,7 +60,10 @@ def class_blocking_reason(store: Store, task: Task, session: PeerSession | None)
         return "attempt_stopping"
     is_restricted = task.options or store.pauses.records or store.namespaces.records or store.breaker_index.tripped
     if session is not None and not is_restricted:
-        return ""  # This is the usual claim, which none of the checks could stop.
+        # This is the usual claim, which none of `_CHECKS` could stop: throttles and placement constraints need options,
+        # and the other checks need a pause, a namespace record or a tripped breaker. Without a `session`, the checks
+        # must still find out whether any peer suits the task.
+        return ""
     for check in _CHECKS:
         if reason := check(store, task, session):
             return reason

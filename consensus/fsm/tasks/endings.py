@@ -75,6 +75,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
         store.pass_on_unique_key(unique_key)
 
     dependencies = _keep_dependencies(store, task) if state is FAILED else []
+    # This selects the retention of failures, which a task also gets if the retry of another task may need it.
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
     # If the task has dependents, their notification is pending until housekeeping has told them all.
@@ -113,6 +114,7 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
             store.tasks.touch(dependency)
             runtime_of(unfinished).is_needed_for_retry = True
         elif ended is not None and (ended.state is SUCCEEDED or task.run_after_failure):
+            # A tombstone stores `producer`, the name and version of the handler, only if it has no full record.
             producer = ended.producer if (record := ended.record) is None else record.producer
             outcomes.append(FinishedDependency(ended.id, ended.state, ended.result, producer))
     return outcomes

@@ -62,13 +62,15 @@ def fail_attempt(
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     workflow = journals.find_open(store, task.id)
     if workflow is not None and workflow.version:  # The task is a workflow that has started.
+        # `raised_type` is the type of the exception that the journal records as the function's end, or None.
         is_interrupted = error.type != workflow.raised_type  # The error does not come from the workflow's function.
         if is_interrupted and runs.survive(store, task, workflow, error):
             return
         if workflow.raised_type is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
     if error.type == "UnknownHandler" and task.has_recorded_arguments and not task.is_in_failure_handler:
-        # A workflow has made this call, and a deploy has removed its handler since the claim. A rollback can fix that.
+        # A workflow has made this call (`has_recorded_arguments`), and a deploy has removed its handler since the
+        # claim. A rollback can fix that.
         runs.stall(store, task, DIVERGED, error.message)
         return
     runs.end_stall(store, task)
@@ -115,6 +117,7 @@ def fail_task(
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
     store.tasks.touch(task.id)
+    # If the recovery from an earlier failure has no outcome yet, record that it has not worked.
     close_plan(task, "failed_again")
     planned = decision_for(task, failure, _final_action(task))
     # The task records a recovery plan except in the ordinary case, in which a failed dependency makes it fail by the
@@ -159,6 +162,7 @@ def decision_for(task: Task, failure: FailureType, default_action: RecoveryActio
     if task.options is not None and not task.is_in_failure_handler:
         for decision in task.options.precomputed_recovery:
             if decision.failure == failure:
+                # The `action` is empty if the strategy gave no valid decision.
                 return record_from(decision, PlannedRecovery, action=decision.action or default_action)
     return PlannedRecovery(failure, default_action, BUILT_IN)
 
@@ -172,7 +176,7 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
         fail_by_policy(store, task, TaskError.detected("TooManySnoozes", message))
         return
     runtime.snoozes += 1
-    runs.end_stall(store, task)
+    runs.end_stall(store, task)  # The handler has run, so a deploy no longer keeps the task from running.
     transitions.reschedule(store, task, outcome.delay_ms, "snoozed", outcome.reason)
 
 

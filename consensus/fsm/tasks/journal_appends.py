@@ -156,6 +156,7 @@ def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | No
     """Return an ended child, or None if neither the replicated state nor the proposer's history has it."""
     lookup_index = (command.tasks or NO_TASKS).lookup_index
     try:
+        # Nothing is retried here. The `RetryTask` only carries the record that the proposer has found in its history.
         return submit.find_ended(store, RetryTask(call, command.history.get(call, b""), lookup_index))
     except Rejection as rejection:
         if rejection.outcome.reason != "not_found":

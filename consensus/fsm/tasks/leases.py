@@ -76,7 +76,8 @@ def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
     if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
         # The task has left the replicated state, or was retried, so that its error belongs to another attempt.
         return
-    # The stack needs an error to carry it, so a cancelled task gets one.
+    # The stack needs an error to carry it, so a cancelled task gets one. Its message is the reason for the
+    # cancellation, or a standard text if none was given.
     if task.state is State.CANCELLED:
         message = None if task.reason else coded("task.cancelled")
         task.error = TaskError("Cancelled", task.reason, traceback=stack, coded=message)
@@ -139,7 +140,8 @@ def _losses_awaiting(store: Store, peer: str) -> list[PeerLoss]:
 def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
     """Stop blaming tasks for earlier peer failures that probably had the same cause as the failure of `peer`.
 
-    These are the failures after which `peer` showed no activity. Return whether there were any.
+    These are the failures after which `peer` showed no activity. Return whether there were any. Each lists the tasks
+    that were blamed for it in `counted`, which is emptied so that no blame is withdrawn twice.
     """
     shared = _losses_awaiting(store, peer)
     for loss in shared:
@@ -211,6 +213,7 @@ def open_session(store: Store, command: OpenSession) -> None:
     else:  # The peer has restarted before its session expired, so its attempts are lost.
         lost, is_correlated = _lose_session(store, session, "replaced")
         _add_session(store, command, info)
+        # Create the report on the failure. `record_return` then adds to it that the peer is back.
         assess(store, session, "restarted", lost, is_correlated)
     record_return(store, command.peer)
 
@@ -334,7 +337,7 @@ def expire(store: Store, expiry: Expiry) -> int:
     if expiry.peer is None or session is None or session.opened_index != expiry.peer.opened_index:
         return steps
     lost, is_correlated = _lose_session(store, session, "expired")
-    assess(store, session, "silent", lost, is_correlated)
+    assess(store, session, "silent", lost, is_correlated)  # This creates the report on the peer's failure.
     return steps + 1 + len(lost)
 
 

@@ -45,6 +45,8 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
     task = _find_failed(store, command)
     check_owned(store, (task.namespace,))
     namespaces.check_open(store, task.namespace)
+    # The workflow has received this error and may have acted on it, for example by compensating a saga, so the child
+    # can be retried only through its workflow.
     if task.lineage is not None and has_failed_for_caller(task):
         raise Rejection("call_of_workflow", task=task.id, workflow=task.lineage.parent)
     _check_superseded(store, task, command)
@@ -92,7 +94,8 @@ def _check_stopped(store: Store, task: Task, choice: RetryFrom | None) -> None:
     runtime = task.runtime or EMPTY_RUNTIME
     abandoned = store.workflows.abandoned.records.get(task.id)
     if choice == "start" and runtime.has_journal:
-        # The new calls have other IDs, so they would not wait for the old ones.
+        # Only a task that has started as a workflow (`has_journal`) can start again. Its new calls have other IDs, so
+        # they would not wait for the old ones.
         must_wait = abandoned is not None or task.id in store.stopping.records
     else:
         # An abandoned child workflow may still compensate or clean up. Repeating it could then need the operator's
@@ -145,6 +148,7 @@ def _check_key_holders(store: Store, task: Task) -> None:
     while pending:
         for seq in store.graph.dependents.get(pending.pop(), ()):
             dependent = store.by_seq[seq]
+            # A task stays in `dependents` after it has stopped waiting, and then cannot be part of the deadlock.
             if seq in seen or not dependent.pending_dependencies:
                 continue
             if seq in holders:

@@ -23,6 +23,8 @@ def note_own_options(store: Store, task: Task, new: NewTask) -> None:
 
     A manual retry keeps these options, and takes all others from the handler's current declaration.
     """
+    # The submission itself lists which of "queue", "retry" and "timeout" it has chosen. The `_DECLARED_FIELDS` are
+    # compared here instead: one is the task's own if it is set and differs from the declaration.
     own = [name for name in new.own_options if name not in _DECLARED_FIELDS]
     if new.options is not None:
         declared = _find_declared_options(store, task)

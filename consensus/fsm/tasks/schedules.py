@@ -325,7 +325,8 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
     if not spec.config:
         return task
     known = store.configs.records.get(spec.config)
-    if known is None:  # The submission will be rejected with `unknown_config`.
+    if known is None:
+        # A reference has the form "name@version". This one only serves to have the task rejected with `unknown_config`.
         return replace(task, options=replace(options, config=f"{spec.config}@0"))
     return apply_config(task, known, spec.overrides)
 
@@ -371,7 +372,8 @@ def _emit(store: Store, schedule: ScheduleRecord, kind: str, occurrence_ms: int,
 def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> None:
     """Reject declarations that exceed the limit.
 
-    Schedules that clients created do not count, so that clients cannot prevent a peer from opening its session.
+    Schedules that clients created do not count, so that clients cannot prevent a peer from opening its session. A peer
+    that declares no schedules is always accepted. A schedule with `sources` is one that some peer has declared.
     """
     addresses = {address for address, schedule in store.schedules.records.items() if schedule.sources}
     if declared and len(addresses | {(schedule.namespace, schedule.name) for schedule in declared}) > MAX_SCHEDULES:
@@ -381,7 +383,9 @@ def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> None:
 def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> None:
     """Replace the set of schedules that a peer declares. Withhold those in namespaces that this shard does not own."""
     if is_replaced(store):
-        return  # Keep the schedules, because a recovery can make this group serve them again.
+        # Another Raft group serves this shard now. Keep the schedules, because a recovery can make this group serve
+        # them again.
+        return
     owned = [schedule for schedule in declared if not rejection_of(check_owned, store, (schedule.namespace,))]
     specs = {(schedule.namespace, schedule.name): schedule.spec for schedule in owned}
     for schedule in _declared_by(store, peer):
@@ -479,6 +483,7 @@ class ScheduleQueries:
         self.uncomputed = store.schedule_index.uncomputed
         """The addresses of the schedules whose next occurrence the leader has yet to compute."""
         self.live = partial(live_tasks, store)
+        """Returns the IDs of a schedule's unfinished tasks, oldest first."""
 
     def get(self, namespace: str, name: str) -> ScheduleRecord | None:
         return self.records.get((namespace, name))

@@ -171,7 +171,11 @@ def _check_admission(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, .
 
 
 def _check_staged_keys(store: Store, tasks: tuple[NewTask, ...]) -> None:
-    """Reject a task whose idempotency key a staged task has for a different request."""
+    """Reject a task if a staged task has the same idempotency key but a different request.
+
+    `parent` is the task whose attempt has staged the other task. If that attempt's tasks are discarded, they will never
+    be created, so their keys are free although housekeeping has yet to delete them.
+    """
     for task in tasks:
         uses = store.staging.index.keys.get(name_submission(task.namespace, task.key), ()) if task.key else ()
         for parent, digest in uses:
@@ -283,6 +287,7 @@ def _first_with_key(
     known = store.tasks.keys.get(key)
     if known is None:
         return request_keys.get(key) or find_key_use(store, task.namespace, task.key)
+    # The task that holds the key is either unfinished or has a tombstone.
     return store.tasks.records.get(known) or store.history.tombstones.records[known]
 
 
@@ -353,6 +358,7 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if count > bounds.live_tasks and plan.new:
         raise Rejection("too_many_tasks", count=len(plan.new), limit=bounds.live_tasks)
 
+    # For a task without options and labels, `len(task.args)` is a shortcut that equals `live_bytes_of(task)`.
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
     if plan.found:
         size += sum([len(known.result or b"") for known in plan.found.values()])
@@ -431,7 +437,9 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
     after = plan.after.get(new.id, ())
     args = _redirect_results(plan, new) if plan.aliases else new.args
     task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
+    # The plan has a digest only for a next run, whose arguments may be older than the handler's current types.
     task.types_digest = plan.types_digest or task.types_digest
+    # A repeated call must replace the list of its earlier run. A new task without options has nothing to record.
     if old or new.own_options or new.options is not None:
         note_own_options(store, task, new)
     _link_to_unique_key(store, task)
@@ -613,7 +621,8 @@ def _begin(store: Store, task: Task, kind: str, *, is_held: bool = False) -> Tom
     for dependency in task.after:
         tombstone = store.history.tombstones.records.get(dependency)
         if tombstone is None or (tombstone.notify_state is NotifyState.PENDING and tombstone.notified_seq < task.seq):
-            # The dependency is unfinished, or housekeeping has yet to reach this task among its dependents.
+            # The dependency is unfinished, or it has ended and housekeeping has yet to tell this task. Housekeeping
+            # notifies the dependents in the order of their `seq`, and `notified_seq` is the last one that it has told.
             task.pending_dependencies += 1
         elif failed_dependency is None and fails_dependent(task, tombstone):
             failed_dependency = tombstone
@@ -682,7 +691,8 @@ def is_plausible(store: Store, task: Task) -> bool:
     """Return whether the record of an ended task in a command could have come from this cluster.
 
     Its sequence number and fencing token must have been issued already, and no unfinished task may have that sequence
-    number. This keeps a corrupt record, or one from another cluster, from breaking the indexes.
+    number. This keeps a corrupt record, or one from another cluster, from breaking the indexes. A number of timeline
+    events that reaches `MAX_EVENT_COUNT` also marks the record as corrupt.
     """
     has_issued_numbers = 0 < task.seq <= store.now.seq and task.attempt <= task.fence <= store.now.fence
     is_seq_in_use = store.tasks.records.seqs.get(task.seq) is not None
@@ -743,11 +753,14 @@ def postpone(store: Store, task: Task) -> None:
     runtime = runtime_of(task)
     runtime.delay = runtime.delay.debounced(store.age, options.debounce_ms, options.debounce_max_ms)
     left_ms = runtime.delay.until_age - store.age
+    # `not_before_ms` must not be 0, which would mean that the task has no delay.
     task.not_before_ms = max(1, min(store.scheduling_ms + left_ms, MAX_MS))
 
 
 def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     """Give a waiting task the contents of a later submission. It keeps its ID, idempotency key, parent and timeline."""
+    # The indexes depend on the fields that change, so the task leaves them. `stop` removes it from those of its state,
+    # such as the ready queue, and `detach` from the others.
     transitions.stop(store, task)
     store.detach(task)
     task.args = new.args

@@ -106,7 +106,8 @@ def send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
         signals.send_signal(store, SendSignal(signal.task, signal.name, signal.value), child)
     except Rejection as rejection:
         if rejection.outcome.reason == "journal_full" and signal.task != sender.id:
-            # To the sender, `journal_full` would mean its own journal. It should wait and try again instead.
+            # A workflow that receives `journal_full` takes its own journal to be full, and is held. That is right only
+            # if it has signalled itself. With `delayed.signal`, it waits for the receiver and tries again instead.
             raise Rejection("delayed.signal", task=signal.task) from None
         raise
 

@@ -76,6 +76,7 @@ def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[Tas
     elif record is not None and is_from_before_restart:
         store.workflows.journals.touch(parent)
         record.earlier_children.remove(child)  # The new journal does not have this call.
+    # This also follows the cases above, because a retried parent may still have abandoned children from its last end.
     return None if abandoned is None else _forget_abandoned(store, abandoned, child)
 
 

@@ -35,7 +35,8 @@ FailTask = Callable[[Store, Task, TaskError, str], None]
 def resolve(store: Store, fail_task: FailTask) -> None:
     """End each deadlock that the current log entry has formed.
 
-    The suspects are the nodes whose waits have changed. Ending one deadlock can add further ones.
+    The suspects are the nodes whose waits have changed. Ending a deadlock changes waits too, so the passes repeat until
+    no suspect is left. `cleared` has the nodes that the current pass has checked, at which a later search can stop.
     """
     suspects = store.throttle_index.suspects
     while suspects:
@@ -113,6 +114,7 @@ def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
         return () if key is None else [key]
     if not task.pending_dependencies:  # A blocked task without pending dependencies is a suspended workflow.
         record = journals.find_open(store, task.id)
+        # `awaited_children` is a bitmap that selects, from the unfinished children, those that the workflow waits for.
         return () if record is None else decode_subset(record.awaited_children, record.children)
     if not _is_child(store, task):
         return ()  # Unlike the children of a workflow, other graphs of tasks can be too large to search.
@@ -122,7 +124,10 @@ def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
 
 
 def _has_time_limit(task: Task) -> bool:
-    """Return whether a timer will end a task's wait in any case."""
+    """Return whether a total timeout, an expiry or a deadline that cancels the task will end its wait in any case.
+
+    A deadline no longer applies to a workflow that is already cleaning up after a cancellation (`is_cancelling`).
+    """
     runtime = task.runtime or EMPTY_RUNTIME
     ends_at_deadline = task.deadline_ms and task.options is not None and task.options.at_deadline == "cancel"
     return bool(
@@ -184,6 +189,7 @@ def _admit(store: Store, task: Task) -> None:
 
 def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:
     """Fail the victim of a deadlock. If it was to run its failure handler, it keeps its original error."""
+    # A ready victim waits for a throttle, which is the tuple (namespace, key). Any other waits for its dependencies.
     key = queue_key_of(victim) if victim.state is READY else None
     if key is None:
         message = coded("throttle.deadlock_of_dependency", handler=victim.current_handler)
@@ -192,6 +198,7 @@ def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:
     error = TaskError.detected(ERROR_TYPE, message)
     if victim.is_in_failure_handler:
         store.tasks.touch(victim.id)
+        # The deadlock is recorded as the error of the failure handler, and not as that of the task.
         runtime_of(victim).failure_handler = FailureHandlerRun(is_active=True, error=error)
         error = victim.error or error
     # The task ends without running its failure handler, which would wait for the same throttle.

@@ -282,7 +282,7 @@ def _set_waiting_state(store: Store, task: Task, record: WorkflowRecord, outcome
     else:
         task.state = State.BLOCKED
         record.awaited_children = outcome.awaited_children
-        store.throttle_index.suspect(task.id)
+        store.throttle_index.suspect(task.id)  # Its new wait may complete a deadlock.
 
 
 def _hold(task: Task, record: WorkflowRecord, hold: Hold) -> None:
@@ -433,13 +433,18 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     record.cancellation_error = error
     record.is_cancellation_new = True
     transitions.record_event(store, task, "cancel_requested", reason)
+    # Wake the workflow for its cleanup. A retry that still waits for its dependencies keeps waiting for them.
     if task.state not in (State.READY, State.RUNNING) and not task.pending_dependencies:
         transitions.make_ready(store, task)
     return True
 
 
 def release(store: Store, task: Task, event: Released) -> None:
-    """Tell a started workflow that an operator has ended its hold."""
+    """End the stall of a task that an operator has released, and tell it of the release if it is a started workflow.
+
+    A workflow has started if its record has a pinned `version`. Its journal then receives `event`, which has the
+    operator's choices. The caller must enqueue the task.
+    """
     end_stall(store, task)
     record = journals.find_open(store, task.id)
     if record is not None and record.version:

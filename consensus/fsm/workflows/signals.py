@@ -144,6 +144,7 @@ def _deliver_signal(store: Store, task: Task, signal: Signalled) -> None:
 def is_full(store: Store, record: WorkflowRecord, *, is_awaited: bool) -> bool:
     """Return whether a journal rejects a signal. `is_awaited` says whether the workflow waits for that signal."""
     # If unread signals with other names have filled the journal, rejecting the awaited one would block the workflow
-    # forever. That signal is therefore accepted up to twice the limit.
+    # forever. That signal is therefore accepted up to twice the limit. If no signal is unread, the workflow has filled
+    # the journal with what it has written or read, and the normal limit applies.
     max_fraction = 2 if is_awaited and record.unread_signals else 1
     return journals.used_fraction(store, record, with_signals=True) >= max_fraction

@@ -345,6 +345,7 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Passed
     if receiver is None:
         return None
     found = read_signals(store, record)
+    # `hand_over` has withdrawn the signals that it passed on, so the unread signals with start are the dropped ones.
     dropped = {position: signal for position, signal in found.unread.items() if signal.start}
     if _has_noticed_any(found, dropped):
         return None  # The retry's replay needs them to take the same path.

@@ -28,7 +28,10 @@ def find_pending(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
 
 
 def find_pending_start(store: Store, namespace: str, key: str) -> KeyUse | None:
-    """Return the workflow that a pending update with start has reached, or None."""
+    """Look up a pending update with start by its idempotency key, or return None.
+
+    The result has the workflow that first received the update, even if a next run has it now, and the request's digest.
+    """
     numbers = store.workflows.update_index.by_submission.get((namespace, key))
     if not numbers:
         return None

@@ -47,12 +47,17 @@ class SessionScope:
     def __init__(self, *, is_in_test_mode: bool) -> None:
         self.is_in_test_mode = is_in_test_mode
         self.is_active = False
+        """Whether the attempt is running. An asyncio task that outlives it still has this scope, and must ignore it."""
         self.has_lost_changes = False
         """Whether another attempt has rolled back one of this attempt's transactions."""
         self.in_transaction: dict[Session, User] = {}
+        """The sessions on which this attempt has an open transaction, each with the thread or task that began it."""
         self._handler = _find_user()
+        """The thread or asyncio task that runs the handler."""
         self._registries: dict[ScopedRegistry[Any], ScopedRegistry[Any]] = {}
+        """For the shared registry of each scoped session, the registry that replaces it in this attempt."""
         self._created: dict[Session, User] = {}
+        """The sessions that this attempt's registries have created, each with the thread or task that requested it."""
 
     def find_registry(self, shared: ScopedRegistry[Any]) -> ScopedRegistry[Any]:
         """Return this attempt's registry, which still has a session for each of its threads or asyncio tasks."""
@@ -86,7 +91,7 @@ class SessionScope:
         return ScopedRegistry(create, shared.scopefunc)
 
     def __enter__(self) -> None:
-        _scope_async_sessions()
+        _scope_async_sessions()  # The application may have imported the asyncio extension since the last attempt.
         if not self.is_in_test_mode:
             _watch_sessions()
         self._token = _scope.set(self)
@@ -126,6 +131,7 @@ class SessionScope:
         """End the scope. Raise if another attempt has rolled back this one's changes, so that it cannot succeed."""
         self.is_active = False
         _scope.reset(self._token)
+        # `_release` leaves open the transactions of threads and tasks that outlive the attempt. They now have no owner.
         for session in self.in_transaction.copy():
             _owners.pop(session, None)
         if self.has_lost_changes:

@@ -158,10 +158,11 @@ class Containment:
         in such a call are abandoned and requeued. When no such call is left, the worker is killed, and the pool
         requeues its remaining attempts when it has exited. A worker that has held only the culprit is usually spared.
         """
+        # These attempts have not been seen in a synchronous handler or step for a while. Only a culprit has a `fault`.
         not_executing = [job for job in worker.running_jobs if now - job.seen_in_sync_call_at >= ABANDON_AFTER_S]
         innocent = [job for job in not_executing if not job.fault]
         if innocent or any(not job.fault for job in worker.stopping.values()):
-            worker.has_innocent_attempts = True
+            worker.has_innocent_attempts = True  # This stays set after `_abandon` has removed those attempts.
         if len(not_executing) != len(worker.running_jobs):  # A synchronous handler or step keeps the worker alive.
             self._abandon(worker, innocent)
         # Abandoned attempts keep their connections and child processes for as long as their worker lives. A culprit
@@ -270,6 +271,7 @@ def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault:
 
 def _bisect(worker: Worker, suspects: Collection[WorkerJob]) -> None:
     """Halve the group in which the suspects run next, so that repeated losses end with the culprit alone."""
+    # Each check during a stall gets here. An earlier call has set `next_group_size`, so the warning is logged once.
     is_already_logged = all(job.next_group_size for job in suspects)
     if not is_already_logged:
         handlers = sorted({job.attempt.handler for job in suspects})

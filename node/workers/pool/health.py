@@ -57,7 +57,9 @@ class HeartbeatWatch:
         """Like `silent_s`, but a blocked event loop does not count. It is at most `silent_s` after each sample."""
         self._state = state
         self._heartbeats = 0.0
+        """The worker's count of main heartbeats at the previous sample."""
         self._thread_beat_at = 0.0
+        """The time of the worker's latest thread heartbeat, as of the previous sample."""
 
     def sample(self, elapsed_s: float) -> None:
         """Read the heartbeats. `elapsed_s` is how long the peer has been running since the previous call."""
@@ -88,6 +90,7 @@ class CpuWatch:
         """The monotonic time at which that measurement began."""
         self._measured_until = 0.0
         self._cpu_s = 0.0
+        """The total CPU time of the process at `_measured_until`, when that measurement ended."""
 
     def sample(self, pid: int, now: float) -> None:
         """Update `is_saturated`, unless too little time has passed since the previous measurement."""
@@ -118,6 +121,7 @@ class GilHold:
         """Whether `find_holders` has been called."""
         self._pid = pid
         self._usage = {activity: thread_usage(pid, activity.native_id) for activity in activities}
+        """The CPU time and number of waits of each activity's thread at `began_at`."""
 
     def find_holders(self, now: float) -> list[Activity]:
         """Return the activities that may hold the GIL.

@@ -294,7 +294,8 @@ class WorkerPool:
             return self._thread_jobs + self.settings.max_async
         slots = self._async_jobs + self.settings.max_threads
         if handler == ISOLATED_TASK:
-            # Culprits tend to run until their timeout, so they get only half of the threads.
+            # Culprits tend to run until their timeout, so they get only half of the threads. `other_jobs` is added
+            # because the caller counts all attempts.
             other_jobs = sum([not job.is_isolated_suspect for job in self._jobs.values()])
             return min(slots, other_jobs + max(1, self.settings.max_threads // 2))
         return slots if traits.isolated else slots + self._count_prefetch(self._find_estimate(handler))
@@ -402,7 +403,8 @@ class WorkerPool:
             if not candidates.workers and self._is_grouped_suspect(job):
                 self.supervisor.request_for_suspects()
                 self._queue.append(job)
-            # Every serving worker would put an async handler beside another namespace, so a new one is needed.
+            # Every serving worker would put an async handler beside another namespace, so a new one is needed. This
+            # applies neither if no shared worker is serving at all, nor to an isolated attempt, which uses none.
             elif not candidates.workers and serving and not job.isolated:
                 namespaces_without_worker.add(job.attempt.namespace)
                 self._queue.append(job)
@@ -542,7 +544,8 @@ class WorkerPool:
     def on_worker_lost(self, worker: Worker, description: str) -> None:
         """Report the attempts that a worker had started, and queue its other attempts again."""
         self.workflows.on_worker_lost(worker)
-        if not self.supervisor.is_stopping and not worker.has_lost_fork_server:  # Otherwise, no attempt is the cause.
+        # No attempt is to blame if the worker has ended because of a shutdown, or together with the fork server.
+        if not self.supervisor.is_stopping and not worker.has_lost_fork_server:
             blame_for_exit(worker)
         self._release_stopping(worker)
         for job in list(worker.jobs.values()):
@@ -620,7 +623,8 @@ class WorkerPool:
         """Add a finished attempt to the estimates of its handler's duration and CPU time."""
         handler = job.attempt.handler
         if not worker.cpu.is_saturated and cpu_ms < SATURATED_CPU * ran_ms:
-            # The attempt spent most of its time waiting, and not for the GIL, so the handler can share a core.
+            # The attempt has spent most of its time waiting, so the handler can share a core. In a saturated worker,
+            # that would prove nothing, because a CPU-bound attempt may have been waiting for the GIL.
             cpu_ms = 0.0
             if job.may_need_core:
                 self._stop_waiting_for_core(handler)
@@ -642,7 +646,7 @@ class WorkerPool:
 
         def reply(response: RpcResponse) -> None:
             worker.send(HandlerResponse(message.number, response))
-            self._schedule_dispatch()
+            self._schedule_dispatch()  # `send` only queues the message, and the dispatch flushes it.
 
         request = message.request
         job = self._find_requesting_job(worker, message.task, message.fence)
@@ -724,7 +728,8 @@ class WorkerPool:
         """
         assert job.worker is not None
         ran_ms = round((time.monotonic() - job.started_at) * 1000)
-        is_at_fault = job.isolated and not job.worker.has_lost_fork_server  # It had no neighbour to blame.
+        # An isolated attempt has no neighbour to blame, but is innocent if its worker has ended with the fork server.
+        is_at_fault = job.isolated and not job.worker.has_lost_fork_server
         job.worker.detach(job)
         has_timed_out = job.cancel_reason == "timeout" and not job.has_timed_out_in_stall
         # In a shared worker, a neighbour may have caused the timeout, so the last branch requeues the attempt instead.
@@ -833,7 +838,7 @@ class WorkerPool:
 
     @property
     def is_idle(self) -> bool:
-        """Whether there is no attempt, and every worker is healthy."""
+        """Whether there is no attempt, not even a stopping one, and every worker is serving and sends heartbeats."""
         if self._jobs or self.problem or self.supervisor.isolation_problem:
             return False
         workers = self.supervisor.workers
@@ -917,7 +922,8 @@ class WorkerPool:
         elif job.is_due(now, extension_s=min(job.delayed_s, MAX_EXTENSION_S)):
             self._stop_at_timeout(worker, job)
         elif job.may_need_core and not worker.cpu.is_saturated and started_at <= worker.cpu.measured_from:
-            # The worker was mostly idle while the attempt ran, so the handler waits for I/O.
+            # The attempt ran throughout the latest CPU measurement, in which the worker was mostly idle. The handler
+            # therefore waits for I/O.
             worker.release_core(job)
             self._stop_waiting_for_core(job.attempt.handler)
 
@@ -953,7 +959,8 @@ class WorkerPool:
     def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
         """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL.
 
-        One check asks the worker for a dump of its stacks, and a later one reads the attempt's stack from it.
+        One check asks the worker for a dump of its stacks, and a later one reads the attempt's stack from it. If the
+        worker's threads have had a heartbeat within `STACK_WAIT_S`, no dump is requested, and the latest one is used.
         """
         thread_beat_at = worker.state.thread_beat_at
         # The last heartbeat of the worker's threads marks the start of the hold. A dump that is newer than that

@@ -294,8 +294,12 @@ class ForkServer:
 
 
 def _describe_exit(code: int) -> str:
-    """Describe a reaper's exit code. It is negative if a signal has killed the reaper instead of the worker."""
+    """Describe how a worker has ended, given the exit code of its reaper.
+
+    If a signal has killed the worker, the code is `SIGNAL_EXIT_BASE` plus the signal's number. If one has killed the
+    reaper itself, the code is the negated number.
+    """
     signum = -code if code < 0 else code - reaper.SIGNAL_EXIT_BASE
-    if 0 < signum <= signal.SIGSYS:
+    if 0 < signum <= signal.SIGSYS:  # On Linux, this is the last standard signal. Most later ones have no name.
         return f"was killed by {signal.Signals(signum).name}"
     return f"ended with exit code {code}"

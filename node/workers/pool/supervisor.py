@@ -210,6 +210,7 @@ class WorkerSupervisor:
         fork server share `timeout_s` to exit by themselves. Whatever is left is killed, and has `EXIT_WAIT_S` to exit.
         """
         for worker in self.workers:
+            # A worker in this process is asked to stop even if it runs handlers, because threads cannot be killed.
             if not worker.ready or (worker.is_process and (worker.jobs or worker.stopping)):
                 worker.kill("the peer is stopping")
             elif worker.stop_deadline is None:
@@ -244,7 +245,8 @@ class WorkerSupervisor:
         if self._installation_problem:
             return self._installation_problem
         for worker in self.workers:
-            # A worker process with stuck handlers is killed. One in this process would collect ever more threads.
+            # A worker process with stuck handlers is killed. A worker in this process cannot be, and each stuck handler
+            # may keep a thread, so the peer must stop claiming tasks.
             if not worker.is_process and (stuck := len(self._list_stuck(worker))) > MAX_STUCK_THREADS:
                 return f"{stuck} handlers are still running after a timeout or cancellation"
             if worker.serving and not (worker.isolated or worker.for_suspects):
@@ -448,7 +450,10 @@ class WorkerSupervisor:
         self._start_worker(isolated=process.isolated, for_suspects=process.for_suspects)
 
     def _stop_unused_server(self, timeout_s: float) -> None:
-        """Let the fork server exit if it has no workers. Until it has, it is supervised like a stopping worker."""
+        """Ask the fork server to exit if it has no workers.
+
+        The server joins `workers` until it has exited, so that `check` kills it if it takes longer than `timeout_s`.
+        """
         if self._fork_server is not None and not self._processes:
             self.workers.append(self._fork_server.process)
             self._fork_server.process.stop(self._clock.now() + timeout_s)
@@ -518,7 +523,8 @@ class WorkerSupervisor:
         if not last.is_process or not last.has_idled(now) or self._needs_shared_worker():
             return False
         if self._keeps_isolated_ready:
-            # If this worker has never had an attempt, the peer's tasks are isolated ones, and it only uses memory.
+            # If the shared worker has never had an attempt, the peer seems to run only isolated tasks, so the worker
+            # merely uses memory. If it has had one, the peer runs both kinds and keeps a worker ready for each.
             return not last.assigned_count
         return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
@@ -586,6 +592,7 @@ class WorkerSupervisor:
 
     def on_assigned(self, worker: Worker, job: WorkerJob) -> None:
         """Note whether the peer has isolated tasks, and replace a worker that has received its last attempt."""
+        # An isolated suspect does not count, because its task has not asked for isolation.
         self._has_isolated_tasks |= job.isolated and not job.is_isolated_suspect
         if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
             self.retire(worker, "it has reached `recycle_after_tasks`")
@@ -713,7 +720,8 @@ class WorkerSupervisor:
         if not is_expected:
             self._record_unexpected_exit(worker, description)
         if not worker.ready:
-            self._stop_unused_server(STOP_TIMEOUT_S)  # The next try imports the code again, which may have been fixed.
+            # Another fork would have the same code. A new interpreter imports it again, and it may have been fixed.
+            self._stop_unused_server(STOP_TIMEOUT_S)
         self._listener.on_worker_lost(worker, description)
         self._replenish()
         self._listener.on_workers_changed()

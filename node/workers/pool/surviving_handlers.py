@@ -42,6 +42,7 @@ class SurvivingHandlers:
             return False
         path = self._directory / f"{PREFIX}{task}"
         try:
+            # Acquiring the lock only tests it. The earlier peer holds it until the handler returns.
             FileLock(path).release()
         except BlockingIOError:
             return True

@@ -339,6 +339,7 @@ class Worker(ABC):
         self.thread_jobs -= job.needs_thread
         self.core_jobs -= job.may_need_core
         self.async_workflows -= job.is_workflow and job.is_async
+        # If a prefetched attempt is waiting in the worker, the limit stays, and that attempt takes over the thread.
         self.thread_limit = min(self.thread_limit, self.thread_jobs)
         self.active_at = time.monotonic()
 
@@ -380,6 +381,7 @@ class Worker(ABC):
         limit for attempts is sent only if the worker has prefetched ones, which it would otherwise start too early.
         """
         # A stopping synchronous handler or step keeps its thread, so the worker needs another one in its place.
+        # Every workflow counts, because even an async one may be running a synchronous step.
         occupied = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
         limit = self.thread_limit + occupied
         step_limit = self.step_limit + occupied

@@ -27,15 +27,18 @@ class CachedWorkflows:
     def __init__(self, settings: WorkerSettings) -> None:
         self.cache = WorkflowCache(settings.cached_workflows, settings.cache_bytes, _send_eviction)
         self.hits = 0
+        """The number of attempts that have continued a cached workflow."""
         self.replays = 0
         self.replay_s = 0.0
+        """The total duration of the completed replays, which `replays` counts."""
         self._is_memory_low = False
+        """Whether the latest memory sample has reached `MEMORY_PRESSURE`. No workflow stays cached while it is set."""
 
     def find_worker(self, job: WorkerJob) -> Worker | None:
         """Return the worker that can continue the workflow of an attempt now, if any."""
         location = self.cache.get(job.attempt.task)
-        # The cluster names the attempt that this one continues, and what another has cached is stale. An isolated
-        # attempt cannot use a shared worker's cache.
+        # `resumed_fence` identifies the earlier attempt that this one may continue. A workflow that any other attempt
+        # has left in the cache is stale. An isolated attempt cannot use a shared worker's cache.
         if location is None or location.fence != job.attempt.resumed_fence or job.isolated:
             return None
         return location.worker if location.worker.serving and location.worker.has_room else None

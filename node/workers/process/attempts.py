@@ -90,6 +90,7 @@ class ActiveAttempts:
         handler has forked, it exits instead, so that only the worker sends an outcome.
         """
         self._peer.exit_if_in_forked_child()
+        # A stop signal may also have ended the handler's subprocess. Such a failure must not use up a retry.
         message.signalled = self._is_signalled()
         active = self._by_slot.pop(message.slot)
         # A thread or asyncio task of the handler may keep the context. It no longer works for the attempt or its log.

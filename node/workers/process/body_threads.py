@@ -40,12 +40,14 @@ class BodyThreads:
 
     def __init__(self, *, has_greenlets: bool = False) -> None:
         self._has_thread_clocks = hasattr(time, "pthread_getcpuclockid") and not has_greenlets
+        """Whether each turn's CPU time can be measured separately. Greenlets share the clock of one thread."""
         self._lock = threading.Lock()
         self._idle = threading.Condition(self._lock)
         self._standby = threading.Condition(self._lock)
         self._queue: deque[TurnFunction] = deque()
         """At most one turn for each workflow in memory."""
         self._idle_count = 0
+        """The number of threads without a turn, including the standby and those that are still starting."""
         self._has_standby = False
         """Whether an idle thread is watching the latest turn, to take the next one if that lasts too long."""
         self._running: set[int] = set()
@@ -62,7 +64,8 @@ class BodyThreads:
         """Queue a turn, and make sure that a thread will take it."""
         with self._lock:
             self._queue.append(turn)
-            if self._latest_turn is None:  # The standby may still be waiting on an ended turn, and can start this one.
+            if self._latest_turn is None:
+                # `_take_next` ends a turn without waking the standby, which may therefore still be watching that turn.
                 self._standby.notify()
         self.ensure_standby()
 

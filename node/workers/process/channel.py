@@ -77,7 +77,7 @@ class AttemptChannel:
         self.step_tasks: dict[asyncio.Task[Any], None] = {}
         """The asyncio tasks of a workflow's running steps, oldest first."""
         self.step_interruptions: dict[Context, Interruption] = {}
-        """Like `interruption`, for the steps that have had their time to stop."""
+        """The interruption of each step that has had its time to stop by itself, by the step's context."""
         self._attempt = attempt
         self._peer = peer
         self._clock = clock
@@ -112,6 +112,7 @@ class AttemptChannel:
         A workflow has an attempt for each child in a sequence, and would ask for the same defaults every time.
         """
         cache = self._peer.defaults
+        # The cluster gives attempts a new `defaults_index` whenever the defaults may have changed.
         key = (self._attempt.defaults_index, request)
         response = cache.get(key) or self._call(request)
         if isinstance(response, DefaultsReply):
@@ -154,7 +155,10 @@ class AttemptChannel:
             interruption.raise_on_return()
 
     async def adopt(self, awaitable: Awaitable[Any]) -> Any:
-        """Await the coroutine that a synchronous handler has returned, as a part of that handler."""
+        """Await the coroutine that a synchronous handler has returned, as a part of that handler.
+
+        Through `task`, the coroutine's output reaches the attempt's log, and a stop request finds where it is waiting.
+        """
         self.task = asyncio.current_task()
         try:
             return await awaitable
@@ -183,7 +187,9 @@ class AttemptChannel:
 
     def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
         """Add a line to the attempt's log, unless it could belong to another namespace."""
-        self.interrupt_on_return()  # A handler that logs in a loop is rarely seen in its own code.
+        # Another thread can interrupt a handler only while that runs its own code. One that logs in a loop is nearly
+        # always in Quorate's code, so a due interruption is raised when the logging call returns.
+        self.interrupt_on_return()
         if self.is_attributable():
             self._write_line(at_ms, level, source, text)
         elif not self._has_withheld:

@@ -68,7 +68,8 @@ class PeerConnection:
     def __init__(self, fd: int) -> None:
         self.socket = socket.socket(fileno=fd)
         self.socket.set_inheritable(False)
-        os.register_at_fork(after_in_child=lambda: self.socket.close())  # noqa: PLW0108 - `reopen` replaces it
+        # A forked child must not share the connection. The lambda looks the socket up late, as `reopen` replaces it.
+        os.register_at_fork(after_in_child=lambda: self.socket.close())  # noqa: PLW0108 - see above
         self._frames: list[bytes] = []
         """Messages that wait to be sent. There is about one for each attempt that the worker holds."""
         self.reopen()
@@ -148,9 +149,11 @@ class StopSignals:
 
     def __init__(self) -> None:
         self.received = False
+        """Whether a stop signal has arrived. The worker keeps running, and only reports this with each outcome."""
         self._saved = threading.local()
         """The signal mask of each thread that is forking."""
-        # `multiprocessing.Pool` may signal a child before it runs. Blocking keeps the signal pending until then.
+        # `multiprocessing.Pool` may terminate a child that still has the worker's signal handlers, which would swallow
+        # the signal. Blocking it during the fork keeps it pending until the child has restored the defaults.
         os.register_at_fork(before=self._block, after_in_parent=self._unblock, after_in_child=self._restore_defaults)
 
     def install(self) -> None:
@@ -264,8 +267,9 @@ def _run_worker(
         return
     stop_signals.install()  # A start hook may have replaced the signal handlers.
     if init.isolated:
+        # An isolated worker runs synchronous handlers on its main thread, where a signal also ends a blocking call.
         signal.signal(signal.SIGURG, lambda _signum, frame: runner.stopper.on_interrupt_signal(frame))
-    record_crashes(memory_fd)  # An earlier crash is reported on standard error.
+    record_crashes(memory_fd)  # From here on, the stacks of a crash go to the peer instead of standard error.
     connection.start_threads(runner)
     start_heap_trimmer()
     connection.send(WorkerReady(os.getpid(), manifest), batch=False)

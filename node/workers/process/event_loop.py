@@ -192,6 +192,7 @@ class HandlerLoop:
         return self._loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Run the loop until `close`, even if a handler calls `loop.stop()` or a task raises `SystemExit`."""
         asyncio.set_event_loop(loop)
         with asyncio.Runner(loop_factory=lambda: loop):  # At its exit, it cancels the remaining tasks.
             while not self._may_exit:

@@ -113,7 +113,7 @@ def _become_reaper(server: int) -> None:
         os._exit(error.errno or 1)
     if worker != 0:
         os._exit(reaper.supervise(worker, server))
-    atexit.register(_exit_worker)
+    atexit.register(_exit_worker)  # This keeps the worker from running the server's `atexit` handlers.
 
 
 def _exit_worker() -> None:

@@ -51,6 +51,7 @@ class PeerLink:
         self._replies: dict[int, Reply] = {}
         """The callback of each unanswered request, by its number."""
         self._pid = os.getpid()
+        """The worker's process ID. It differs from `os.getpid()` in a process that a handler has forked."""
 
     @property
     def is_in_forked_child(self) -> bool:
@@ -75,10 +76,12 @@ class PeerLink:
         The thread is in `threads_awaiting_peer` meanwhile. A timeout is returned as `Unknown`, because the peer may
         still apply the request.
         """
-        self._body_threads.hand_over()  # If the caller is a workflow's function, the others need not wait for it.
+        # If the caller is a workflow's function, the queued turns of other workflows go to another thread meanwhile.
+        self._body_threads.hand_over()
         thread = threading.get_ident()
         try:
-            # A thread in this set is not blamed for a stall. The event loop is excused only for a large value.
+            # A thread in this set is not blamed for a stall. An async handler that blocks the event loop with a request
+            # is blamed, unless the request transfers a large value.
             if thread != self._loop.thread or _is_transfer(request):
                 self.threads_awaiting_peer.add(thread)
             return response.result(RPC_TIMEOUT_S + RPC_GRACE_S)

@@ -18,6 +18,7 @@ class ProcessState:
             self._directory = os.getcwd()
         self._directory_identity = _identify_working_directory()
         self._began_short_of_descriptors = _is_short_of_descriptors()
+        """Whether the imports and start hooks alone nearly reach the open-file limit, as they would in any worker."""
 
     def restore_working_directory(self) -> None:
         """Return to the first working directory. This would disturb any handler that is running."""

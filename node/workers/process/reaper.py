@@ -59,7 +59,11 @@ def adopt_descendants() -> bool:
 
 
 def supervise(worker: int, parent: int, *, adopts: bool = True) -> int:
-    """Wait for a worker, kill its descendants and return the reaper's exit code. All signals must be blocked."""
+    """Wait for a worker, kill its descendants and return the reaper's exit code.
+
+    The caller must have blocked all signals, which then stay pending until `sigwait` takes them. `adopts` is the result
+    of `adopt_descendants`. Without it, the reaper cannot find the descendants, and kills the worker's process group.
+    """
     signal.signal(signal.SIGCHLD, lambda *_: None)  # Without a handler, macOS discards the signal.
     if not prctl(PR_SET_PDEATHSIG, KILL_SIGNAL):  # The system cannot signal the parent's exit, so poll for it.
         signal.setitimer(signal.ITIMER_REAL, POLL_INTERVAL_S, POLL_INTERVAL_S)
@@ -81,6 +85,7 @@ def _wait_for(worker: int, parent: int) -> int:
             continue  # An adopted descendant has exited, and more may have.
         if os.getppid() != parent:  # The parent has exited.
             _kill(worker)
+        # SIGCHLD means that a child has exited, and SIGALRM is the timer that polls for the parent's exit.
         if signal.sigwait({signal.SIGCHLD, signal.SIGALRM, KILL_SIGNAL}) == KILL_SIGNAL:
             _kill(worker)
 

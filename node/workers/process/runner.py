@@ -329,7 +329,7 @@ class AttemptRunner:
         """
         reason = active.context.peek_stop_reason()
         if not reason and (self._attempts.is_draining or not self._state.begin(active.slot)):
-            reason = "no_free_thread"  # This worker starts no more attempts, or the peer has moved this one.
+            reason = "no_free_thread"  # The worker is draining, or `begin` has found that the attempt is revoked.
         if reason:
             self._attempts.finish(AttemptFinished(active.slot, Returned(reason, has_started=False)), batch=True)
             return False
@@ -390,6 +390,7 @@ class AttemptRunner:
             context.notifier.is_interrupted &= channel.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)
+        # The count includes this attempt. If there are others, the message waits briefly for theirs to join it.
         self._attempts.finish(AttemptFinished(slot, outcome), batch=self._attempts.async_count > 1)
 
 

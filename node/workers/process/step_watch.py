@@ -77,7 +77,9 @@ class StepWatch:
         self.is_urgent = False
         """Whether a step is due soon or is stopping, so that the next check should follow quickly."""
         self.has_stuck_step = False
+        """Whether the latest check has found a step that does not stop. Each check recomputes both flags."""
         self._steps: dict[StepRun, _Watched] = {}
+        """The steps that have begun, and whose outcomes have yet to be reported."""
         self._checked_at = 0.0
         self._is_loop_blocked = False
         self._is_probe_pending = False
@@ -161,6 +163,7 @@ class StepWatch:
         own_thread = self._loop.thread if step.is_async else channel.thread
         frames = frames_by_thread.get(own_thread or 0) or next(iter(frames_by_thread.values()), [])
         frames = frames or find_child_frames(step.context, self._loop.thread)
+        # A synchronous step has an asyncio task only if it has returned a coroutine, and the channel holds that task.
         task = step.task if step.is_async else channel.task
         return format_stack(add_awaiting_frames(task, frames))
 
@@ -204,6 +207,7 @@ class StepWatch:
         step = watched.step
         channel = watched.active.channel
         if (interruption := channel.step_interruptions.get(step.context)) is None:
+            # Under gevent, the channel records the greenlet of a synchronous step. An async one runs on the event loop.
             greenlet = None if step.is_async else channel.greenlet
             interruption = Interruption(step.context, partial(self._announce, watched), greenlet)
             channel.step_interruptions[step.context] = interruption

@@ -100,6 +100,7 @@ class AttemptStopper:
     def _find_frames(self, context: Context, channel: AttemptChannel) -> list[FrameType]:
         """Return the frames of a handler or step in its own thread, or else in another thread or in a child task."""
         frames_by_thread = find_threads(context, channel.greenlet, self.blocked_threads)
+        # Only synchronous code sets `channel.thread`. Async code runs in the thread of the event loop.
         own_thread = channel.thread or self.loop.thread or 0
         frames = frames_by_thread.get(own_thread) or next(iter(frames_by_thread.values()), [])
         return frames or find_child_frames(context, self.loop.thread)
@@ -146,6 +147,8 @@ class AttemptStopper:
 def _find_handler_task(channel: AttemptChannel) -> "asyncio.Task[Any] | None":
     """Return the asyncio task whose `await` keeps an attempt from ending, if there is one."""
     workflow = channel.workflow
-    if workflow is not None and channel.thread is None:  # The workflow is running no synchronous step.
+    # `channel.thread` is set while a workflow runs a synchronous step. As for a synchronous handler, `channel.task`
+    # then runs the coroutine that the step has returned, if any.
+    if workflow is not None and channel.thread is None:
         return workflow.find_busy_task()
     return channel.task

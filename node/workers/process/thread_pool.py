@@ -30,8 +30,9 @@ class ThreadPool:
         self._start_threads = start_threads
         self._lock = threading.Lock()
         self._queue: LocalQueue[Job] = LocalQueue()
-        """The waiting jobs. The peer limits their number."""
+        """The waiting ordinary jobs. The peer limits their number."""
         self._extra_queue: LocalQueue[Job] = LocalQueue()
+        """The waiting *extra* jobs, which are the synchronous steps of async workflows and have a separate limit."""
         self._idle: list[threading.Lock] = []
         """One held lock for each idle thread. The last thread is woken first, because its connections are warm."""
         self._is_wakeup_pending = False
@@ -40,9 +41,10 @@ class ThreadPool:
         self._running = {self._queue: 0, self._extra_queue: 0}
         """The number of running jobs from each queue."""
         self._limit = 1
+        """How many ordinary jobs may run at once. The peer sets this and `_extra_limit` through `set_limit`."""
         self._extra_limit = 1
         self._last_served = self._extra_queue
-        """The queue of the job that started last."""
+        """The queue of the job that started last, so that the two queues can alternate."""
         self._closed = False
 
     @property
@@ -61,7 +63,11 @@ class ThreadPool:
             self._wake_one()
 
     def ensure_thread(self) -> bool:
-        """Find a thread for a job that may start. Return False if the host refuses to start one."""
+        """Try again to wake or start a thread for a waiting job. Return False if the job is still without one.
+
+        The monitor polls this, because the operating system may have refused a thread earlier. The result is True if no
+        job may start now, or if this pool never starts threads.
+        """
         with self._lock:
             self._wake_one()
             needs_thread = self._start_threads and self._select_queue() is not None

@@ -107,7 +107,8 @@ class WorkflowHosts:
     def take(self, attempt: Attempt, handler: Handler | None) -> "WorkflowHost | None":
         """Return the parked workflow that an attempt continues. Evict one that the attempt must not continue."""
         host = self.parked.pop(attempt.task, None)
-        # The cluster names the attempt that this one continues. Another attempt's function, or other code, is stale.
+        # `resumed_fence` identifies the attempt that this one continues. The parked function is stale if a different
+        # attempt has parked it, or if the new attempt is for a different handler.
         if host is None or (host.fence == attempt.resumed_fence and host.handler is handler):
             return host
         host.evict()
@@ -133,15 +134,24 @@ class WorkflowHosts:
         self.threads.limit_idle(0)
 
     def await_unwinding(self) -> None:
-        """After `close`, wait for the functions to end, because their `finally` blocks may need the application."""
+        """After `close`, wait up to `CLOSE_S` for the evicted functions to end.
+
+        This precedes the stop hooks, which may close resources that the functions' `finally` blocks need. A function
+        that still runs after half of the time is interrupted, which leaves it the other half to end.
+        """
         deadline = time.monotonic() + CLOSE_S
         while self.unwinding and time.monotonic() < deadline:
-            self._clock.tick(CLOSE_POLL_S)  # The monitor has stopped.
+            # The clock of `_stop_overdue` stands still without ticks, and the monitor that made it tick has stopped.
+            self._clock.tick(CLOSE_POLL_S)
             self._stop_overdue(CLOSE_S / 2)
             time.sleep(CLOSE_POLL_S)
 
     def on_thread_refused(self) -> None:
-        """Release the idle threads, and park no function that needs a thread for `THREAD_SHORTAGE_S`."""
+        """Use fewer threads for the next `THREAD_SHORTAGE_S`, because the operating system has refused to start one.
+
+        During that time, idle threads exit, and no function is parked if it would keep a thread. The peer evicts such
+        functions that are already parked, when it receives the monitor's `ThreadRefused`.
+        """
         if self._thread_refused_at is None and self.parked:
             log.warning("The host has reached its limit on threads, so synchronous workflows leave the cache")
         self._thread_refused_at = time.monotonic()
@@ -204,11 +214,12 @@ class WorkflowHost:
         self._was_cached = False
         """Whether the current attempt has continued a parked function."""
         self._interruption: Interruption | None = None
+        """Set by `stop_unwinding` when it has found the evicted function still running, and has logged that."""
         self._turn = Turn()
         self._activity_id = ABANDONED
         """What `SharedState.enter` has returned to the function's thread."""
         self._unblocked = threading.Lock()
-        """Held except while the function's thread is being released from `block`."""
+        """A lock that serves as a signal. It is normally held, `block` waits for it, and `_continue` releases it."""
         self._unblocked.acquire()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
@@ -292,7 +303,7 @@ class WorkflowHost:
             return
         if wait.timeout_s is not None:
             self._wake_after(wait.timeout_s)
-        self._continue(self._turn.end())
+        self._continue(self._turn.end())  # This queues another turn if an event has arrived during this one.
 
     def _on_function_ended(self) -> None:
         """Add the memory of the ended execution to the estimate that triggers a garbage collection.
@@ -316,7 +327,8 @@ class WorkflowHost:
         self._hosts.threads.hand_over()
         self._hosts.blocked_threads.add(thread)
         if not self._unblocked.acquire(timeout=-1 if timeout_s is None else timeout_s):
-            # A step's thread may have borrowed the turn, so a timeout must get it back like any other event.
+            # The wait has timed out, but this thread cannot just continue, because a step's thread may have borrowed
+            # the turn. It therefore reports the timeout as an event, and waits until that gives it the turn.
             self.notify()
             self._unblocked.acquire()
         self._activity_id = self._attempts.enter_body(self._active)
@@ -440,5 +452,6 @@ class WorkflowHost:
             report.cached_bytes = self.execution.size_bytes + (THREAD_BYTES if report.has_thread else 0)
             self._hosts.park(task, self)
         self._attempts.finish(message, batch=self._hosts.threads.has_queued)
-        if self._hosts.is_closed:  # `close` may have run between `may_cache` and `park`.
+        # If `close` has run after the execution read `may_cache` but before `park`, it has missed this function.
+        if self._hosts.is_closed:
             self._hosts.evict(task, self.fence)

@@ -203,8 +203,8 @@ class SharedState:
     def renew(self, activity: Activity) -> None:
         """Record that an activity has made progress, so that its age begins anew.
 
-        The peer considers the event loop blocked if it sees the same activity twice. A new `since` makes it another
-        one.
+        The peer considers the event loop blocked if it sees the same activity twice. This method sets the entry's
+        `since` to the current time, so that the peer takes it for a new activity.
         """
         for activity_id, each in self._read_table().items():
             if each == activity:
@@ -227,7 +227,8 @@ class SharedState:
 
     def dumped_frames(self, thread: int) -> list[str]:
         """Return the application's frames in the latest dump of a thread, outermost first and as in a traceback."""
-        # A stack begins with "Thread 0x..." or "Current thread 0x...". Indented frames follow, innermost first.
+        # A stack begins with "Thread 0x..." or "Current thread 0x...", and "hread" matches both. Indented frames
+        # follow, innermost first. They belong to the handler until the frame from which the worker has called it.
         stacks = re.findall(rf"hread 0x0*{thread:x} .*\n((?:  .*\n)*)", self._read_dump())
         frames = stacks[-1].splitlines(keepends=True) if stacks else []
         inside = takewhile(lambda frame: not frame.endswith(_OUTERMOST_FRAMES), frames)

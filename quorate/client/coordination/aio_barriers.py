@@ -50,6 +50,7 @@ class AsyncBarrier(AsyncResource):
         self._spec = spec
         self._query = {"namespace": spec.namespace}
         self._party = party
+        """The name of the party. If it is empty, each thread or asyncio task is a party with a default name."""
         self._timeout_s = timeout
         self._suffix = self._backend.random_token(4)
         """Makes the default party names of this object differ from those of other objects and clients."""
@@ -148,8 +149,9 @@ class AsyncBarrier(AsyncResource):
     ) -> GenerationInfo:
         """Repeat a long-poll request until the barrier lets its waiters pass, breaks or times out.
 
-        The cluster enforces the timeout and reports it as an error, so the loop does not end at `deadline`. That only
-        shortens the last polls and limits the wait during an outage.
+        The cluster enforces the timeout and reports it as an error, so the loop does not end at `deadline`. The
+        deadline only shortens the last polls and limits the wait during an outage. Every poll has the same idempotency
+        key, `key`.
         """
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         deadline = self._backend.deadline_after(timeout_s)

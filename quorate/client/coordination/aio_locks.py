@@ -32,7 +32,9 @@ class AsyncLock(AsyncResource, Generic[G]):
         super().__init__(core)
         self._spec = spec
         self._wait = wait
+        """The default number of seconds for which `acquire` waits, or None to wait indefinitely."""
         self._owner = owner
+        """The name under which to hold the lock. If it is empty, each thread or asyncio task uses its own name."""
         self._entered: dict[str, list[Any]] = {}
         """The grants of each owner's `with` blocks, innermost last."""
 

@@ -97,6 +97,7 @@ class AsyncLeadership(AsyncGrant):
 
         Raises:
             ConflictError: The leadership or membership has ended.
+            LeaseLostError: This process is a forked child of the one that acquired the leadership or membership.
         """
         session = self._acquisition.session
         spec = self._acquisition.spec
@@ -143,5 +144,6 @@ class Leadership(Grant):
 
         Raises:
             ConflictError: The leadership or membership has ended.
+            LeaseLostError: This process is a forked child of the one that acquired the leadership or membership.
         """
         self._runner.run(lambda _: AsyncLeadership(self._acquisition).proclaim(value))

@@ -64,7 +64,8 @@ async def watch_holders(
                 if event.kind != "lock":
                     continue
                 change = events_api.STREAM.decode_as(msgspec.json.encode(event.data), LockEventInfo)
-                # A newer peer may report a kind of change that this client does not know.
+                # A newer peer may report a kind of change that this client does not know. An event with a fence of 0
+                # concerns a waiter, so it cannot have changed the holders.
                 if change.fence and change.kind not in _KNOWN_CHANGES:
                     break  # Only the current state shows what this event has done to the holder.
                 previous = holders

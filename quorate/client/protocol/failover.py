@@ -74,7 +74,8 @@ def is_outage(error: QuorateError) -> bool:
     a rejection of the request's credentials or size is permanent, because the client would send the same again.
     """
     if not isinstance(error, RequestRejectedError):
-        # A response that cannot be decoded would be the same next time, unless it is a proxy's page.
+        # `InvalidResponseError` is a `ConnectError`, but not an outage: the peer would send the same undecodable
+        # response again. Its subclass for a proxy's web page does count as an outage.
         is_undecodable = isinstance(error, InvalidResponseError) and not isinstance(error, _ProxyPageError)
         return isinstance(error, ConnectError | OutcomeUnknownError) and not is_undecodable
     if not is_from_peer(error):
@@ -109,10 +110,14 @@ class EndpointPool:
         self.order = configured
         """All endpoints, in the order in which to try them."""
         self._preferred = ""
+        """The leader's endpoint, or "". It stays first in `order` until it fails, even if other endpoints respond."""
         self.direct: tuple[str, ...] = ()
         """If the pool is for one shard, the endpoints that belong to it. The others have to forward its requests."""
         self.discovery_enabled = len(configured) > 1 and not any(urlsplit(url).path for url in configured)
-        """Whether to discover other members. One endpoint means only that peer, and a path is a proxy or a socket."""
+        """Whether to learn the addresses of other members.
+
+        A caller who configures a single endpoint wants only that peer. A URL with a path leads to a proxy or a socket.
+        """
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -211,7 +216,8 @@ class Failover:
             endpoint = candidates[0]
         pause_s = max(0.0, retry_at.get(endpoint, now) - now)
 
-        # A powered-off host consumes a full connection timeout, so try every peer before applying `connect_by`.
+        # Give up early, at `connect_by`, if no peer is reachable. One powered-off host could use up that time alone, so
+        # the limit applies only once every candidate has been tried.
         are_all_unreachable = not self._has_reached_peer and self._failures.keys() >= set(candidates)
         give_up_at = min(self.deadline, self.connect_by) if are_all_unreachable else self.deadline
         needed_s = MIN_ATTEMPT_S if self._sent_at else 0.0  # Only a retry needs a minimum of time.
@@ -228,13 +234,14 @@ class Failover:
         The base is `PEER_TIMEOUT_S`, or the request's own `peer_timeout_s` if that is shorter. A large body gets
         additional time, both for its upload and for the cluster to process it.
         """
-        # Double a short timeout after each failure, because the whole cluster may be slow.
+        # A short `peer_timeout_s` doubles with each failure of the endpoint, because the whole cluster may be slow.
         doublings = min(self._failures.get(endpoint, 0), 16)
         timeout_s: float = min(PEER_TIMEOUT_S, (self.request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doublings)
         # Large values (`transfer_bytes`) do not count here, because `HttpTransport._send_to` adds time for them.
         size_bytes = max(0, len(self.request.body) - self.request.transfer_bytes)
         timeout_s += size_bytes / MIN_UPLOAD_BYTES_PER_S
         # A busy cluster needs longer for a large batch, and sending the batch again would only add to its load.
+        # The extra time applies only to a body that takes more than one second at this rate.
         if size_bytes > MIN_BATCH_BYTES_PER_S:
             timeout_s += min(MAX_BATCH_S, size_bytes / MIN_BATCH_BYTES_PER_S)
         return timeout_s
@@ -315,7 +322,8 @@ class Failover:
 
     def _may_hide_success(self, response: ClientResponse) -> bool:
         """Return whether a peer could reject this retry although an earlier, unanswered attempt has succeeded."""
-        # A write conflicts with its own first attempt, and a repeated deletion finds no object.
+        # If the first attempt of a write that is not idempotent has succeeded, its retry may conflict with the result,
+        # or find that the object is already deleted.
         is_conflict = response.status in (HTTPStatus.CONFLICT, HTTPStatus.PRECONDITION_FAILED)
         is_deleted = response.status == HTTPStatus.NOT_FOUND and self.request.method == "DELETE"
         if (is_conflict or is_deleted) and self.request.retry is RetrySafety.NOT_IDEMPOTENT:

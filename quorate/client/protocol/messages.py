@@ -57,8 +57,8 @@ class ClientRequest(NamedTuple):
     def find_subject(self) -> tuple[str, str]:
         """Return the namespace and the task or session ID that determine the shard. At least one of them is empty.
 
-        The path takes precedence over the body and the query. In place of an ID, a path may have an address, which
-        names a task by its namespace and key.
+        The path takes precedence over the query and over `namespace` and `identifier`, which repeat values in the body.
+        In place of an ID, a path may have an address, which names a task by its namespace and key.
         """
         if match := _SUBJECT_PATH.match(self.path):
             identifier = match["identifier"] or ""

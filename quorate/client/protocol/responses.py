@@ -48,7 +48,7 @@ def task_result(task: TaskInfo, converter: Converter | None = None) -> Any:
         try:
             raise error
         finally:
-            del error  # It forms a reference cycle with its traceback, which would keep the task's values.
+            del error  # Its traceback refers to this frame, and that cycle would keep `task` in memory.
     return decode_untyped(task.result) if converter is None else converter.decode_result(task.result)
 
 

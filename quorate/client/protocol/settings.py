@@ -61,6 +61,7 @@ class ConnectionSettings:
         uses_tls = [endpoint.startswith("https:") for endpoint in self.endpoints]
         if any(uses_tls) and not url.startswith("https:"):
             return f"{url} does not use TLS, but the configured endpoints do"
+        # The client would send its token to whichever process listens there. `insecure_discovery` accepts that risk.
         if self.token and not all(uses_tls) and not self.insecure_discovery:
             return f"{url} is not a configured endpoint, and its identity cannot be verified without TLS"
         return ""
@@ -95,6 +96,7 @@ def resolve_settings(
         options["ca"] = options["ca"] or ca
     names = map(str.strip, endpoints.split(",") if isinstance(endpoints, str) else endpoints)
     default_scheme = "https" if options["ca"] else "http"
+    # The dictionary removes duplicates and keeps the order.
     urls = dict.fromkeys(parse_endpoint(name, default_scheme) for name in names if name)
     return ConnectionSettings(tuple(urls), **options)
 

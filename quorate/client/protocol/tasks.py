@@ -208,7 +208,7 @@ def get_converter(handler: object) -> Converter | None:
 
 
 def identify_handler(handler: object) -> tuple[str, Converter | None]:
-    """Return the name and the converter of a decorated function. A name has no converter, and None has neither."""
+    """Return a decorated function's name and converter, `(name, None)` for a name, or `("", None)` for None."""
     if isinstance(handler, str):
         return handler, None
     converter = get_converter(handler)
@@ -226,8 +226,8 @@ def encode_tasks(tasks: Iterable[Mapping[str, Any]], blobs: PendingBlobs) -> lis
         try:
             request = convert_fields(task)
             line = _encode(request)
-            # A handle among the arguments is encoded as `{"$result": ...}`. `link_references` makes this task wait for
-            # those of the handles, and escapes ordinary data that merely looks like such a reference.
+            # A handle among the arguments is encoded as `{"$result": ...}`. `link_references` makes this task depend on
+            # the task of each handle, and escapes ordinary data that merely looks like such a reference.
             if has_marker(line, b"$result"):
                 request = link_references(request)
                 line = _encode(request)

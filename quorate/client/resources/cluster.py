@@ -262,7 +262,7 @@ class AsyncOperations(AsyncResource):
             while True:
                 try:
                     chunk = await anext(chunks, None)
-                except OSError as error:  # An error of `write` must not be mistaken for this one.
+                except OSError as error:  # `write` is outside this block, so a full disk is not a `ConnectError`.
                     raise ConnectError(f"the download from {head.endpoint} was interrupted: {error}") from error
                 if chunk is None:
                     return

@@ -49,11 +49,12 @@ class AsyncOutboxEntries(AsyncResource):
             The outbox entry. Its number is 0 if the cluster accepted the task directly.
         """
         async with self._core.prepare_async([task]) as prepared:
-            # The request is not routed by its namespace, because that shard may be unreachable.
+            # `accept=local` lets the peer store the task in its outbox. The request is not routed by its namespace,
+            # because that shard may be unreachable.
             request = build_request(tasks_api.SUBMIT, body=prepared.bodies[0], query={"accept": "local"})
             send = partial(self._transport.send, request)
             response = await send_with_blobs(self._transport, prepared.blobs, send, "local")
-        if response.status == HTTPStatus.ACCEPTED:
+        if response.status == HTTPStatus.ACCEPTED:  # 202 means that the task is only in the peer's outbox.
             return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)
         # The cluster has accepted the task at once, so no entry exists. It is reported like a delivered one.
         info = tasks_api.SUBMIT.decode(response.body)

@@ -73,7 +73,7 @@ class _BulkProgress:
         self._descendants += result.descendants
         if result.outcome == "refused":
             self._reasons[result.reason] += 1
-        # The tasks that a concurrent action has retried would crowd out the real problems.
+        # Only `MAX_PROBLEMS` are kept, so omit the harmless ones: tasks that a concurrent action has already retried.
         is_problem = result.outcome != "done" and result.reason != "already_retried"
         if is_problem and len(self._problems) < MAX_PROBLEMS:
             self._problems.append(result)
@@ -206,6 +206,7 @@ class AsyncBulk(AsyncResource):
             # long as the action does. The transport still notices a peer that stays silent.
             request = _build_request(bulk_api.APPLY, {**body, **remainder})._replace(peer_timeout_s=math.inf)
             progress.stopped = "connection lost"  # The summary at the end of a complete response replaces this.
+            # This also returns, without an error, if the connection breaks in the middle of the response.
             await self._transport.long_poll(request, progress.on_lines)
             if progress.matched > matched_before:
                 # The timeout restarts at the end of a response that has reported tasks, however long that response
@@ -287,17 +288,18 @@ class AsyncTaskMethods(AsyncResource):
 
         positions: dict[int, int] = {}  # The last line that was yielded, by attempt.
         statuses: dict[int, str] = {}  # The last status that was seen, by attempt.
-        latest = attempt or 1
+        latest = attempt or 1  # The newest attempt that an overview has listed, or else the first one to read.
         while True:
             overview = await fetch(attempt=attempt, tail=0)  # This lists the attempts without their lines.
             summaries = {summary.attempt: summary for summary in overview.attempts}
-            previous = latest
+            previous_latest = latest
             latest = max(summaries, default=latest)
             # The overview lists only the attempts that are still in the task's timeline. A replay does not log earlier
             # lines again, so for a workflow, the attempts that have dropped out since the last overview are read too.
-            unlisted = range(previous, latest) if overview.is_workflow else ()
+            unlisted = range(previous_latest, latest) if overview.is_workflow else ()
             for number in sorted({*summaries, *unlisted}):
                 summary = summaries.get(number) or (await fetch(attempt=number, tail=0)).attempts[0]
+                # Fetch the new lines page by page. Afterwards, `part` has the attempt's latest status.
                 part = summary
                 while part.status == "available" and positions.get(number, 0) < summary.last_line:
                     (part,) = (await fetch(attempt=number, after_line=positions.get(number, 0))).attempts

@@ -51,11 +51,13 @@ class Acquisition(SessionResource):
         # Only a token ring has the option `hold`, the length of a turn. For any other kind, this is 0.
         self._hold_s = float(spec.options.get("hold", 0))
         self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
-        """Maximum seconds between the polls that check whether this lock request is still waiting."""
+        """Maximum seconds between the polls of this lock request while it waits. Only a token ring has a limit."""
         self._backend = session.transport.backend
         self._outcome: dict[str, int] | Exception | None = None
+        """The fencing tokens by lock name, the error that has ended the wait, or None while the request is pending."""
         self._has_outcome = self._backend.signal()
         self._deadline = 0.0
+        """The `Backend.lease_time` at which the caller stops waiting. `acquire` sets it."""
         self._sent_at = self._backend.lease_time()
         """When the latest poll was sent."""
         self._not_held_at = self._sent_at
@@ -67,7 +69,7 @@ class Acquisition(SessionResource):
         """Whether the acquisition was released, abandoned or lost."""
         self.was_released = False
         self.was_lost = False
-        """Whether the holder could not rely on the lock until it released it."""
+        """Whether the lock was lost, or its lease was no longer certain, before the holder released it."""
         self.awaits_release = False
         """Whether an operator has revoked the lock, and the cluster waits for this client to release it."""
 
@@ -164,6 +166,7 @@ class Acquisition(SessionResource):
         name, *also = spec.names
         wait_s = min(max(0.0, self._deadline - self._sent_at), MAX_QUEUE_WAIT_S)
         fields = {"owner": self.owner, "wait": wait_s, **spec.options}
+        # A request for several locks at once names the first, and lists the others in `also`.
         if also:
             fields["also"] = also
         body = omit_defaults(locks_api.REQUEST_TYPES[spec.kind], fields)
@@ -199,6 +202,7 @@ class Acquisition(SessionResource):
         self.was_lost |= not self.is_trusted
         self.was_released = True
         confirmations: list[bool] = []
+        # An acquisition that has ended needs no request, unless it was revoked and the cluster waits for the release.
         if not self.has_ended or self.awaits_release:
             releases = [partial(self._release, name, fence) for name, fence in self.fences.items()]
             try:
@@ -238,6 +242,8 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
     """
     deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     has_changed_shard = False
+    # The slots select a session in which `owner` already holds the lock. Only a semaphore's slots depend on the
+    # request's key, and a semaphore is not reentrant, so an empty key suffices.
     get_session = partial(sessions.get, spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""), spec.namespace)
     while True:
         session = await sessions.transport.outlast_outage(get_session, deadline - sessions.backend.lease_time())

@@ -56,6 +56,7 @@ class AcquireBatcher:
         self._ttl_s = ttl_s
         self._get_session_id = get_session_id
         self._is_inherited = False
+        """Whether the session belongs to the parent of this process, so that no request may be sent."""
         self._queued: Batch = {}
         """The lock requests to send in the next batch."""
         self._requests: dict[BackgroundTask, Batch] = {}
@@ -94,16 +95,18 @@ class AcquireBatcher:
         lock requests that still have no outcome are queued for the next batch.
         """
         request = self._unanswered_request
-        # If Ctrl-C interrupted `_flush` before it stored this task, the field is empty or has a task that already runs.
+        # Ctrl-C can interrupt `_flush` after it has spawned this task and before it has stored it. The field is then
+        # None, or holds a later task. If that task is in `_requests`, it has already taken a batch.
         if request is None or request in self._requests:
             return
         waiters = self._requests[request] = self._collect_batch()
 
         def on_lines(lines: list[bytes]) -> None:
+            """Pass the results in a part of the streamed response, one per line, to their waiters."""
             self._on_response(request)
             for result in map(sessions_api.ACQUIRE.decode, lines):
                 waiter = waiters.get(result.key)
-                if waiter is None:
+                if waiter is None:  # It already has an outcome, or `_collect_batch` has moved it to another batch.
                     continue
                 if result.status != STATUS_WAITING:
                     del waiters[result.key]
@@ -120,7 +123,11 @@ class AcquireBatcher:
             self._on_response(request)
 
     async def _poll(self, waiters: Batch, on_lines: Callable[[list[bytes]], None]) -> None:
-        """Send one long poll. During an outage, fail only the waiters that have no time left."""
+        """Send one long poll. During an outage, fail only the waiters that have no time left.
+
+        The others stay in `waiters`, and `_run` queues them again after the pause in `tolerate_outage`. That method
+        raises the error instead if the client is closed or has never reached the cluster.
+        """
         try:
             await self._transport.long_poll(self._build_request(waiters), on_lines)
         except QuorateError as error:
@@ -152,7 +159,7 @@ class AcquireBatcher:
             if len(waiters) <= len(batch) and len(batch) + len(waiters) <= MAX_BATCH_SIZE:
                 request.cancel()
                 batch |= waiters
-                waiters.clear()
+                waiters.clear()  # Otherwise, the cancelled `_run` would queue them a second time.
         return {key: waiter for key, waiter in batch.items() if not waiter.has_ended}
 
     def _build_request(self, waiters: Batch) -> ClientRequest:

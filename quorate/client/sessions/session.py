@@ -50,8 +50,10 @@ class SessionResource:
 
     def __init__(self, session: "KeepaliveSession") -> None:
         self.key = session.transport.backend.random_token(16)
+        """Identifies the resource in its session. For a lock request, it is also the idempotency key."""
         self.session = session
         self.slots: Sequence[Slot] = ()
+        """The cluster's holder or waiter record for each requested lock. Empty if the resource is not a lock."""
         self.fences: dict[str, int] = {}
         """Fencing tokens by lock name. Empty unless locks are held."""
 
@@ -83,7 +85,7 @@ class KeepaliveSession:
         min_s, max_s = PEER_TIMEOUT_RANGE_S
         self._peer_timeout_s = max(min_s, min(max_s, ttl_s * RENEWAL_TTL_FRACTION))
         self._has_unconfirmed_keepalive = False
-        """Whether the latest keepalive has not succeeded."""
+        """Whether the latest keepalive has not succeeded, so that `_renew` must read the session before the next."""
         self._namespace = namespace
         self.foreign_namespaces: set[str] = set()
         """The namespaces for which the cluster has rejected this session, although the client's map allowed them."""
@@ -96,6 +98,7 @@ class KeepaliveSession:
         self._backend = transport.backend
         self.batcher = AcquireBatcher(transport, ttl_s, lambda: self.id)
         self._key = self._backend.random_token(16)
+        """The idempotency key of the request that opens the session, so that a retry does not open a second one."""
         self._resources: dict[str, SessionResource] = {}
         self._requested_slots: Counter[Slot] = Counter()
         """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
@@ -108,6 +111,7 @@ class KeepaliveSession:
         """
         self._idle_since = self._backend.lease_time()
         self._renew_lock = self._backend.mutex()
+        """Held while the session is being opened or renewed."""
         self._keepalive_task: BackgroundTask | None = None
         self._background_tasks: set[BackgroundTask] = set()
 
@@ -179,9 +183,9 @@ class KeepaliveSession:
     async def ensure_trusted(self) -> None:
         """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended.
 
-        A renewal also repeats the releases that have failed (`unreleased`), so there is one even with a valid lease.
-        Locks are reentrant, and the owner's next acquisition would otherwise join the old grant and get its old fencing
-        token.
+        If a release has failed (`unreleased`), the session is renewed even with a valid lease, because `_renew` repeats
+        that release. Locks are reentrant, so the owner's next acquisition would otherwise join the old grant and get
+        its old fencing token.
         """
         async with self._renew_lock:
             while not self.is_trusted or self.unreleased:  # a late response may carry an already expired lease
@@ -209,7 +213,8 @@ class KeepaliveSession:
 
     async def _open(self) -> None:
         """Create the session in the cluster, and start its keepalives."""
-        # The interval is infinite if automatic renewal is disabled, and the request then omits it.
+        # The request omits an interval that could not keep the lease alive, such as the infinite one that disables
+        # automatic renewal. The API also rejects an interval of 0.
         interval_s = self._renew_interval_s if 0 < self._renew_interval_s < self.ttl_s else None
         body = SessionRequest(self.ttl_s, self._backend.process_label(), interval_s)
         namespace = self._namespace
@@ -266,7 +271,7 @@ class KeepaliveSession:
         """Renew the session periodically, until it ends or has been idle for long enough to close."""
         while not self.has_ended:
             await self._backend.sleep(self._renew_interval_s)
-            if self._backend.lease_time() > self.closes_at:
+            if self._backend.lease_time() > self.closes_at:  # `closes_at` is infinite while the session is in use.
                 await self._close()
                 return
             # Give up on a slow keepalive and send a new one. The lease runs from the send time, so a late reply adds

@@ -43,10 +43,10 @@ class LockSpec(NamedTuple):
         return {"namespace": self.namespace, "kind": self.kind}
 
     def slots(self, owner: str, key: str) -> list[Slot]:
-        """Return the keys under which the cluster records this request as a holder or waiter, one for each lock name.
+        """Return the slots in which the cluster records a request as a holder or waiter, one for each lock name.
 
-        If an owner acquires a lock again while holding it, both requests have the same key. Semaphores are not
-        reentrant, so each semaphore request has its own key.
+        If an owner acquires a lock again while holding it, both requests share a slot. Semaphores are not reentrant, so
+        their slots also include `key`, the idempotency key of the request.
         """
         discriminator = key if self.kind == "semaphore" else ""
         return [(self.kind, self.namespace, name, owner, discriminator) for name in self.names]

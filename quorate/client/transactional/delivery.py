@@ -146,9 +146,11 @@ class Round:
         """
         request = dict(outgoing.request)
         submission_ids = filter(is_submission_id, request.get("after", ()))
-        if tasks := {name: self._resolve(name, "after") for name in submission_ids}:
-            request["after"] = list(dict.fromkeys(tasks.get(name, name) for name in request["after"]))
-            request["args"] = rewrite_results(request.get("args", {}), tasks)
+        if task_ids := {each: self._resolve(each, "after") for each in submission_ids}:
+            # Two submissions can resolve to the same task, so duplicates are removed.
+            request["after"] = list(dict.fromkeys(task_ids.get(each, each) for each in request["after"]))
+            # The arguments can refer to the results of these dependencies, also by their submission IDs.
+            request["args"] = rewrite_results(request.get("args", {}), task_ids)
         waited_s = max(0, self._now_ms() - outgoing.row.created_ms) / 1000
         return request | {name: float(request[name]) - waited_s for name in _list_relative_times(request)}
 
@@ -178,7 +180,10 @@ class Round:
     def _send_signal(self, outgoing: _Outgoing) -> str:
         """Send a row's signal, after checking the handler of its workflow. Return that workflow's ID or address."""
         row = outgoing.row
+        # The row stores an address as plain text, which the client rejects unless `trust_selector` marks it again.
+        # `build_signal_row` has already checked the target.
         task = self._resolve(row.target, "id") if is_submission_id(row.target) else trust_selector(row.target)
+        # A signal's `handler` is the one that its workflow must have. It is empty if no check is needed.
         if row.handler and self._read(task).handler != row.handler:
             detail = f"task {task!r} is not a task of the handler {row.handler!r}"
             raise make_problem(HTTPStatus.NOT_FOUND, "not_found", "id", detail)
@@ -287,6 +292,7 @@ class Round:
 
     def _record(self, ids: list[str]) -> None:
         """Write the outcomes of the round to the table, and release the claim on the rows that were not tried."""
+        # `tasks` has all delivered rows. Each is deleted, unless it stays as a receipt that maps its ID to its task.
         if delivered := [each for each in self.tasks if each not in self._delivered_to_keep]:
             self._table.delete(delivered)
         for submission_id in sorted(self._delivered_to_keep):

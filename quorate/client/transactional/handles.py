@@ -66,6 +66,7 @@ class _Polls:
         self._now = runner.core.backend.now
         self._submission_id = submission_id
         self._has_timeout = timeout_s is not None
+        """Whether the caller has set a timeout. If not, `remaining_s` is None even if `SIMULATED_WAIT_S` applies."""
         default_s = SIMULATED_WAIT_S if runner.is_simulated else math.inf
         self._limit_s = default_s if timeout_s is None else timeout_s
         self._deadline = self._now() + self._limit_s
@@ -287,6 +288,7 @@ class TransactionalHandle(CheckedHandle[T]):
         and the caller must ask the cluster with `_look_up_id`. Raise `NotFoundError` if the row belongs to another
         handler than this handle's.
         """
+        # No row is needed once the task ID is known, and none exists for a handle that was created from a task ID.
         if self._id or not is_submission_id(self._public_id):
             return None
         row = self._find_row(with_body)
@@ -315,6 +317,7 @@ def write_signal(
     """Write a signal, given as the result of `build_signal`, as a row for the workflow of any handle or ID."""
     if isinstance(task, ThreadedHandle):
         task = task._handle
+    # A handle from `find` has an `_address`, which its requests use in place of the ID.
     target = task if isinstance(task, str) else (getattr(task, "_address", "") or task.id)
     # Only a handle that has submitted its task has an idempotency key. One without a key comes from a call such as
     # `f.handle(id)`, whose ID may be untrusted input, so the relay must check that the task belongs to `f`.

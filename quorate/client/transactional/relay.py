@@ -73,6 +73,7 @@ class Commit:
         self.is_in_memory = is_in_memory
         """Whether calling this object inserts and delivers the row (`_deliver_in_memory`), or only wakes a thread."""
         self.is_done = False
+        """Whether the commit has been reported. Until then, `Relay.find_uncommitted` returns the row."""
         self._on_commit = on_commit
 
     def __call__(self, *, is_early: bool = False) -> None:
@@ -95,6 +96,7 @@ class Relay:
         self.find_runner = find_runner
         self._table = SubmissionTable(database)
         self._memory_tables = weakref.WeakKeyDictionary[BlockingRunner, SubmissionTable]()
+        """The private table that replaces `_table` for a simulated cluster or an in-memory database, by client."""
         self._commits = weakref.WeakValueDictionary[str, Commit]()
         """The `Commit` of each written row, by submission ID. A rollback drops the object, which removes its entry."""
         self._threads: dict[int, _RelayThread] = {}
@@ -105,6 +107,7 @@ class Relay:
         if not (runner.is_simulated or self.database.is_in_memory()):
             return self._table
         if runner not in self._memory_tables:
+            # With `setdefault`, two threads that get here at once end up with the same table.
             self._memory_tables.setdefault(runner, SubmissionTable(MemoryDatabase()))
         return self._memory_tables[runner]
 
@@ -138,14 +141,21 @@ class Relay:
             key = prepared["key"] = prepared.get("key") or submission_id
             row = build_task_row(submission_id, prepared, read_clock_ms(runner))
             commit = self._insert(runner, transaction, row)
+        # In autocommit mode, this can start the delivery at once.
         transaction.on_commit(commit)
         return row, key
 
     def write_signal(
         self, transaction: Transaction, target: str, signal: Mapping[str, Any], key: str, handler: str, stream: str
     ) -> None:
-        """Write the result of `build_signal`. See `Row` for the other arguments."""
+        """Write a signal, given as the result of `build_signal`, as a row of the transaction.
+
+        `target` is the ID or address of the workflow, and `handler` is the handler that it must have, or "" for any.
+        An empty idempotency `key` defaults to the submission ID. The row is delivered after the earlier rows of its
+        `stream`, which defaults to that of the signals for `target`.
+        """
         runner = self.find_runner()
+        # The namespace in a submission ID only serves to find the task that the row creates, and a signal creates none.
         submission_id = create_id(runner, "default")
         request = {**signal, "key": key or submission_id}
         row = build_signal_row(submission_id, target, handler, stream, request, read_clock_ms(runner))
@@ -169,7 +179,10 @@ class Relay:
     # --- Delivering ---
 
     def start(self) -> None:
-        """Start the thread of this process, unless it exists or is not needed."""
+        """Start the thread of this process unless it exists, so that it delivers the rows that others have left behind.
+
+        No thread starts in a test mode, or with a private table, whose rows the committing thread delivers.
+        """
         if os.getpid() in self._threads or is_test_mode_active():
             return
         if self.find_table(self.find_runner()) is self._table:
@@ -229,9 +242,9 @@ def run_round(
     before_claim()
     at_ms = now_ms()
     claim = Claim(token=os.urandom(8).hex(), at_ms=at_ms, until_ms=at_ms + CLAIM_MS)
-    started = Round(table, runner.run, claim, now_ms)
-    started.deliver(ids)
-    return started
+    this_round = Round(table, runner.run, claim, now_ms)
+    this_round.deliver(ids)
+    return this_round
 
 
 def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row) -> None:
@@ -262,18 +275,19 @@ class _RelayThread:
         """Whether a commit or a waiting handle has asked for a round since the thread last checked."""
         self._is_stopping = False
         self._is_available = False
-        """Whether the cluster has answered the latest request."""
+        """Whether the cluster has answered the check in `_require_cluster`, and nothing has failed since."""
         self._failures = 0
         """The number of consecutive failures of the cluster or the database."""
         self._recheck_s = POLL_S
         """The longest next pause. It is below `POLL_S` while the row of a reported commit may not be visible yet."""
         self._cleanup_at_ms = 0
+        """When the thread next deletes the receipts whose retention has ended, on the `read_clock_ms` clock."""
 
     def start(self) -> None:
-        """Start the thread in an empty context. If the process cannot run threads, log a warning instead."""
+        """Start the thread without the caller's context variables, or log a warning if the process cannot run it."""
         # Without thread support, uWSGI would suspend the thread between requests, possibly while it holds a lock.
         if getattr(sys.modules.get("uwsgi"), "has_threads", True):
-            with suppress(RuntimeError):
+            with suppress(RuntimeError):  # Python cannot start a thread, for example because it is shutting down.
                 contextvars.Context().run(self._thread.start)
                 return
         logger.warning(
@@ -396,7 +410,10 @@ class _RelayThread:
         self._is_available = True
 
     def _report(self, error: Exception) -> None:
-        """Count a failure, and log it if it is the first in a row."""
+        """Count a failure, and log it unless the previous round has failed too.
+
+        The cause may be the cluster or the database, so the next round checks the former and reconnects to the latter.
+        """
         if not self._failures:
             logger.warning(
                 "The relay cannot deliver transactional submissions, and will keep trying: %s",

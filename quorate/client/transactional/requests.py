@@ -33,18 +33,23 @@ class Answers(NamedTuple):
 
 
 async def send_tasks(core: ClientCore, requests: Sequence[Mapping[str, Any]]) -> Answers:
-    """Send tasks of one namespace in one request. Only a task that is sent alone may have large arguments."""
+    """Send tasks of one namespace in one request. Only a task that is sent alone may have large arguments.
+
+    Large arguments are uploaded as blobs, and their task is then submitted as plain JSON, so a rejection is raised. All
+    other tasks are sent as NDJSON, one per line, and the rejection of a line is returned as the outcome of its task.
+    """
     namespace = namespace_of(requests[0])
     lines = list(map(encode_json, requests))
     if len(lines) == 1 and len(lines[0]) > INLINE_BYTES:
         blobs = PendingBlobs()
-        large = build_submission(encode_json(blobs.pack_request(requests[0], namespace)), namespace, 0.0)
-        response = await send_with_blobs(core.transport, blobs, lambda: core.transport.send(large))
+        submission = build_submission(encode_json(blobs.pack_request(requests[0], namespace)), namespace, 0.0)
+        response = await send_with_blobs(core.transport, blobs, lambda: core.transport.send(submission))
         return Answers([tasks_api.SUBMIT.decode(response.body).id])
     response = await _send(core, build_submission(b"\n".join(lines) + b"\n", namespace, 0.0, NDJSON))
     # A task keeps this outcome unless its response line accepts or clearly rejects it.
     outcomes: list[str | QuorateError] = [OutcomeUnknownError("the cluster did not confirm the task")] * len(lines)
     response_lines = [decode_submit_line(line) for line in response.body.split(b"\n") if line]
+    # An unknown kind of line is None. `line.line` is the number of the request line that it answers, starting at 1.
     for line in filter(None, response_lines):
         if isinstance(line, AcceptedLineInfo):
             outcomes[line.line - 1] = line.id

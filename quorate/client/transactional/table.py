@@ -158,9 +158,10 @@ class SubmissionTable:
 
         `oid` identifies the table into which the caller's `execute` has inserted.
         """
-        # The relay's connection has the default `search_path` (`reset_val`). This query returns a row for each table of
-        # this name, which is true if the caller has not changed the path, or if the table's schema is in the default
-        # one. A single true row settles the question without a second connection, which might have to wait for a pool.
+        # First try to answer on the caller's connection, because a second one might have to wait for a pool. The relay
+        # uses the default `search_path` (`reset_val`). For each table of this name, the query returns true if the
+        # caller's path (`setting`) is the default, or if the default path includes the table's schema (`nspname`). If
+        # there is only one such table and its value is true, the relay reads the same table as the caller.
         is_found_by_default = (
             "SELECT setting = reset_val OR nspname = ANY(string_to_array(replace(reset_val, ' ', ''), ',')) "
             "FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace, pg_settings "
@@ -168,9 +169,10 @@ class SubmissionTable:
         )
         if [found for (found,) in execute(is_found_by_default, {"name": TABLE_NAME}).rows] == [True]:
             return False
-        with ThreadPoolExecutor(1) as thread:  # Django would run the statement on the caller's connection.
-            seen = thread.submit(self._run, f"SELECT {_TABLE_OID}", table=self._name).result()
-        return bool(seen.rows[0][0] != oid)
+        # Otherwise, look up the table as the relay does. In this thread, Django would use the caller's connection.
+        with ThreadPoolExecutor(1) as thread:
+            relay_table = thread.submit(self._run, f"SELECT {_TABLE_OID}", table=self._name).result()
+        return bool(relay_table.rows[0][0] != oid)
 
     def find(self, submission_id: str, *, with_body: bool = False) -> Row | None:
         columns = _COLUMNS if with_body else _COLUMNS_WITHOUT_BODY
@@ -215,13 +217,15 @@ class SubmissionTable:
             f"SELECT id, size_bytes, attempts FROM {self._name} t WHERE state = 'pending' "
             f"AND {is_ready('t')} AND {is_in_order} ORDER BY ordinal LIMIT {limit}"
         )
+        # This round has no claim yet. With an empty token, every existing claim counts as another round's.
         return self._run(statement, now_ms=now_ms, token="").rows
 
     def claim(self, ids: Sequence[str], claim: Claim) -> list[Row]:
         """Reserve the rows that are still due for one round, and return those that it can send without reordering.
 
-        A claim moves `due_ms` to its own end, which hides the row from other rounds. It also sets `sent_ms`, because
-        the relay may stop after it has sent the row and before it has recorded that.
+        The row's `due_ms` becomes the time at which the claim expires, which hides the row from other rounds. Its
+        `sent_ms`, the earliest time at which the cluster may have accepted it, is set in advance, because the relay may
+        stop right after sending it. A row that would overtake an earlier one is claimed too, but is not returned.
         """
         values = {"token": claim.token, "now_ms": claim.at_ms}
         update = (
@@ -293,8 +297,9 @@ class SubmissionTable:
             "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
         )
         state = "rejected" if retry_at_ms is None else "pending"
-        # `_UNCLAIM` resets `sent_ms` if it equals `unsent_ms`, which means that this claim has set it. If the cluster
-        # may have accepted the row, `sent_ms` must stay, so the value is 0, which no claimed row has.
+        # `_UNCLAIM` marks a row as never sent if its `sent_ms` equals `unsent_ms`. The claim's time matches the rows
+        # that were not in doubt before this round. If the cluster may have accepted the rows in this round, they must
+        # all keep their `sent_ms`, so 0 is passed, which matches no claimed row.
         unsent_ms = 0 if is_in_doubt else claim.at_ms
         self._run(
             statement, ids, token=claim.token, unsent_ms=unsent_ms, state=state, due_ms=retry_at_ms or 0, error=error

@@ -77,7 +77,8 @@ class AsyncioBackend(Backend):
         return asyncio.Lock()
 
     def spawn(self, operation: Callable[[], Coroutine[Any, Any, None]]) -> BackgroundTask:
-        # Unlike `create_task`, the constructor never starts the task eagerly, whatever the loop's task factory is.
+        # `Backend.spawn` promises that the task starts only after the caller's next `await`. With an eager task factory
+        # on the loop, `create_task` would start it at once, but the constructor ignores that factory.
         task = asyncio.Task(operation(), loop=asyncio.get_running_loop())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

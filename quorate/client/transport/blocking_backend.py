@@ -150,16 +150,18 @@ class _Task:
         self.expired: _Timeout | None = None
         """The `timeout` block that another task has ended early, until the coroutine has left it."""
         self.is_started = False
+        """Whether a thread has begun to run this background task, so that no second thread does."""
         self.is_nested = False
-        """Whether the task has interrupted another one, whose thread therefore holds the backend's lock."""
+        """Whether a signal handler or a finalizer runs this task while its thread is running another coroutine."""
         self.is_cancelled = False
         self.is_optional = False
         """Whether the operation that started the task can also finish without it."""
         self.exchange: Exchange | None = None
-        """The HTTP exchange on which the task is blocked."""
+        """The HTTP exchange or channel socket on which the task is blocked."""
         self.wakeup: threading.Lock | None = None
         """The lock on which the task is blocked."""
         self.callbacks: deque[Callable[[], None]] = deque()
+        """The callbacks from `notify`, which `_run_deferred` calls once the backend's lock is released."""
 
     def wake(self) -> None:
         """Resume the task if it is blocked in `_park`."""
@@ -237,7 +239,9 @@ class BlockingBackend(Backend):
         self._unstarted: dict[_Task, Callable[[], None]] = {}
         """The background tasks that have no thread yet, each with the function that its thread will run."""
         self._exchanges: set[Exchange] = set()
+        """The HTTP requests in progress, including those whose response is still being read."""
         self._streams: set[SocketStream] = set()
+        """The sockets of the channels."""
         self._pools: dict[str, HTTPConnectionPool] = {}
         """The connection pool of each endpoint. urllib3 closes a pool when it is no longer referenced."""
         self._pools_expire_at = 0.0
@@ -253,7 +257,7 @@ class BlockingBackend(Backend):
                 hook()
 
     def join(self, timeout_s: float) -> None:
-        """Wait for the background threads to exit after `close`."""
+        """Wait for the background threads to exit after `close`. Each releases its `running` lock when it ends."""
         deadline = self.now() + timeout_s
         for running in list(self._background.values()):
             if running.acquire(timeout=max(0.0, deadline - self.now())):
@@ -394,11 +398,12 @@ class BlockingBackend(Backend):
 
     async def connect(self, endpoint: str) -> ByteStream:
         """Open a connection for a channel. It is registered first, so that `close` can interrupt the attempt."""
-        self._expire_pools()
+        self._expire_pools()  # This also brings `_tls` up to date.
         socket_stream = self._create_stream()
         stream = _Stream(self, socket_stream)
         try:
             self._streams.add(socket_stream)
+            # The temporary pool only supplies the connection settings, such as the host and the TLS context.
             await self._perform_io(
                 socket_stream, partial(socket_stream.connect, self._create_pool(endpoint, self._tls, 1))
             )
@@ -566,6 +571,7 @@ class BlockingBackend(Backend):
                 except Exception as error:  # noqa: BLE001  # the caller raises it
                     errors.append(error)
                     pending.clear()
+            # An empty queue is not enough, because other threads may still be running their last operations.
             if errors or len(results) == len(operations):
                 finished.set()
 
@@ -644,7 +650,10 @@ class _Stream:
         self.poll = stream.poll
 
     async def exchange(self, data: bytes) -> bytes:
-        """Send `data` and read once. The backend's `close` only interrupts a socket in use, so this closes it then."""
+        """Send `data` and read once.
+
+        `BlockingBackend.close` interrupts a socket that is in use, but leaves it to this method to close that socket.
+        """
         try:
             return await self._backend._perform_io(self._stream, partial(self._stream.exchange, data))
         finally:
@@ -680,7 +689,8 @@ class _Timeout:
         elif self._task.expired is not None:  # An enclosing block has expired since this one was entered.
             self._outer = self._task.expired._deadline
         self._task.deadline = self._outer
-        # If the deadline belongs to an enclosing block, `_Expired` must continue to that block.
+        # The deadline that has passed is this block's only if it is earlier than `_outer`. Otherwise, `_Expired` must
+        # continue to the enclosing block.
         if kind is _Expired and self._deadline < self._outer:
             raise TimeoutError from None
 

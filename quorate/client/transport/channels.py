@@ -84,6 +84,7 @@ class ChannelPool:
         self._credentials = credentials
         self._endpoints = defaultdict[str, _EndpointState](_EndpointState)
         self._results = OrderedDict[str, bytes]()
+        """The pushed results that no caller has taken yet, as JSON by task ID, oldest first."""
         self._results_bytes = 0
 
     @property
@@ -112,7 +113,8 @@ class ChannelPool:
         if state.http_responses < MIN_HTTP_RESPONSES or not self._backend.has_channels:
             return None
         body = msgspec.Raw(request.body) if request.body else ABSENT
-        # A submission that waits gets its result in the response, and needs no push.
+        # The peer should push the result of a submitted task, unless the submission waits and gets it in the response.
+        # With `watch`, another request, such as a signal, asks for the result of the task in its path.
         wants_push = request.watch or (request.path == SUBMIT.path and not request.wait_s)
         message = _encode(ChannelRequest(request.method, request.target, headers, body, wants_push))
         if len(message) > MAX_REQUEST_BYTES:
@@ -131,7 +133,7 @@ class ChannelPool:
             raise
         finally:
             state.busy -= 1
-        state.pause_s = 0.0
+        state.pause_s = 0.0  # A channel has worked, which resets the backoff of `_on_failure`.
         state.idle.append(channel)
         return ClientResponse(response.status, response.headers, bytes(response.body), endpoint)
 
@@ -141,6 +143,7 @@ class ChannelPool:
         None means that the caller has to request the task.
         """
         if task not in self._results:
+            # Nothing reads an idle channel, so the result may still be unread on the channel that watches the task.
             for state in list(self._endpoints.values()):
                 if channel := next((channel for channel in state.idle if task in channel.watched), None):
                     await self._receive_pushed(state, channel, task, may_wait=may_wait)
@@ -213,7 +216,9 @@ class ChannelPool:
         state.is_opening = True
         channel = None
         try:
+            # The import may block, so `call` runs it without the blocking backend's lock.
             channel_class = await self._backend.call(_import_channel_class)
+            # Half of the request's time is reserved for the fallback to HTTP.
             async with self._backend.timeout(min(CONNECT_S, timeout_s / 2)):
                 stream = await self._backend.connect(endpoint)
                 channel = channel_class(stream, endpoint, self._backend.now() + IDLE_CONNECTION_S, self._store_result)

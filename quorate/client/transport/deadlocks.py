@@ -49,7 +49,7 @@ class DeadlockGuard:
     async def is_own_cluster(self) -> bool:
         """Return whether the client's cluster runs the handler that `detect_handler` saw last.
 
-        It does if it knows that handler's task. Comparing addresses or cluster names would not be conclusive.
+        It does if the cluster has that handler's task. Comparing addresses or cluster names would not be conclusive.
         """
         task = self._calling_task
         if task == self._task_of_other_cluster:
@@ -78,6 +78,7 @@ class DeadlockGuard:
         """
         caller = find_calling_task()
         info = await self._transport.call(tasks_api.GET, task, query={"consistency": consistency})
+        # The count is removed here, and put back only if a handler is calling and the task is still waiting.
         since, reads = self._polled.pop((caller, task), (self._now(), 0))
         reads += 1
         if caller and info.state in (State.READY, State.BLOCKED):
@@ -85,5 +86,5 @@ class DeadlockGuard:
                 self._polled.clear()
             self._polled[caller, task] = since, reads
             if reads >= POLL_LIMIT_READS and self._now() - since >= POLL_LIMIT_S:
-                await self.check()
+                await self.check()  # This raises the error, unless the handler runs on another cluster.
         return info

@@ -52,6 +52,7 @@ class EndpointDiscovery:
         self.pool = pool
         self._send = send
         self._members_version = ""
+        """The latest `Quorate-Members` response header, which changes when the cluster's membership does."""
         self._refresh_requested = backend.signal()
         self._task: BackgroundTask | None = None
 
@@ -78,6 +79,7 @@ class EndpointDiscovery:
     async def is_direct(self, endpoint: str) -> bool | None:
         """Return whether an endpoint is a peer's own address rather than a proxy, or None if that is not known yet."""
         view = await self._fetch_members(endpoint)
+        # `view.peer` is the responding peer. If it is not in its own list, it announces no address to compare with.
         if view is None or all(member.id != view.peer for member in view.peers):
             return None
         return not await self._is_proxy(endpoint, view)
@@ -186,17 +188,18 @@ class ShardDiscovery(EndpointDiscovery):
         pool = EndpointPool(tuple(url for url in shared.pool.order if url in shared._settings.endpoints))
         super().__init__(shared._backend, shared._settings, pool, shared._send)
         self._on_change = on_change
+        """Called after each refresh, which may have changed `pool.direct`."""
         self._shard = shard
         self._ids_in_map: dict[str, str] = {}
         """The peer ID at each of the shard's addresses in the map that the client may contact."""
         self._other_shard_urls: set[str] = set()
-        """The configured endpoints that belong to other shards."""
+        """The addresses that belong to other shards according to the map or a response. `_refresh` skips them."""
 
     def update(self, info: ShardMapInfo, *, is_proxied: bool) -> None:
         """Record which addresses a new shard map lists for this shard and for others, and schedule a refresh.
 
-        If the map came through a proxy, the client must not bypass that proxy, so it uses only the addresses that are
-        also configured endpoints.
+        A configured endpoint may always be contacted. Any other address is ignored if the map came through a proxy,
+        which the client must not bypass, or if contacting it is a risk, such as sending the token without TLS.
         """
         configured = self._settings.endpoints
         scheme = configured[0].partition(":")[0]
@@ -205,7 +208,7 @@ class ShardDiscovery(EndpointDiscovery):
         self._other_shard_urls = set()
         for entry in info.shards:
             for peer in entry.peers:
-                with contextlib.suppress(ValueError):
+                with contextlib.suppress(ValueError):  # An invalid address is skipped.
                     url = parse_endpoint(peer.http, scheme)
                     if entry.name != self._shard:
                         self._other_shard_urls.add(url)
@@ -228,13 +231,14 @@ class ShardDiscovery(EndpointDiscovery):
         urls = [url for url in known if url not in self._other_shard_urls]
         views = await self._backend.gather([partial(self._probe, url) for url in urls[:MAX_PROBES]])
         responding = {url: view for url, view in zip(urls, views, strict=False) if view is not None}
-        members: list[str] = []
+        members: list[str] = []  # A member whose address could not be verified is "".
         for url, view in responding.items():
             if view.ready and not await self._is_proxy(url, view):
                 members = await self._verify_members(view, url)
                 break
         if responding:
-            # Without a member list, a silent peer is kept, because it may only be restarting.
+            # Add the verified members. Without a member list, keep the previous addresses instead, because a peer that
+            # has not responded may only be restarting.
             others = filter(None, members or self.pool.direct)
             self.pool.set_direct([*responding, *others])
         else:

@@ -50,10 +50,12 @@ class FrozenPeerDetector:
         requests are retried on another peer.
         """
         try:
-            while True:  # The first pause is unconditional, or each quick request could start another thread.
-                earlier = list(self._waits)
+            # `_waits` is checked only after the pause. If this task ended as soon as a quick request had finished,
+            # `watch` could start a new thread for every request.
+            while True:
+                waits_before_pause = list(self._waits)
                 await self._backend.sleep(PROBE_S)
-                slow_endpoints = dict(self._waits[timeout] for timeout in earlier if timeout in self._waits)
+                slow_endpoints = dict(self._waits[wait] for wait in waits_before_pause if wait in self._waits)
                 for endpoint, pool in slow_endpoints.items():
                     if await self._is_frozen(endpoint, pool):
                         pool.mark_failed(endpoint)
@@ -69,7 +71,10 @@ class FrozenPeerDetector:
                 self._backend.expire(timeout)
 
     async def _is_frozen(self, endpoint: str, pool: EndpointPool) -> bool:
-        """Return whether an endpoint ignores a probe, although one of the next two endpoints is ready."""
+        """Return whether an endpoint ignores a probe, although one of the next two endpoints is ready.
+
+        The second check rules out a slow network or a cluster that is busy as a whole, where a retry would not help.
+        """
         with suppress(QuorateError, OSError):
             await self._send(endpoint, build_request(LIVEZ), PROBE_S)
             return False

@@ -97,6 +97,7 @@ class HttpTransport:
         self.timeout_s = timeout_s
         self._connect_s = connect_s
         self._has_reached_cluster = False
+        """Whether any request has succeeded. Until then, `tolerate_outage` raises errors instead of waiting."""
         self._next_warning_at = -math.inf
 
     async def close(self) -> None:
@@ -211,7 +212,8 @@ class HttpTransport:
         deadline = self.backend.now() + limit_s
         detector = self.router.detector
         _, pool = self.router.route(request)
-        # A frozen peer looks like a slow task, so the detector probes the peer and ends the read early.
+        # In a long poll below `/v1/tasks`, a frozen peer looks like a slow task. The detector therefore probes the
+        # peer, and ends the read early if it is frozen.
         is_waiting_for_tasks = request.wait_s and request.path.startswith(SUBMIT.path)
         try:
             while True:
@@ -235,7 +237,8 @@ class HttpTransport:
     async def events(self, after: str, query: Mapping[str, str]) -> AsyncGenerator[Event, None]:
         """Yield events indefinitely.
 
-        A broken stream resumes on another peer of the same shard after the last event received, or where it began.
+        `after` is the ID of the event after which to start. A broken stream resumes on another peer of the same shard
+        after the last event received, or where it began.
         """
         shard = ""
         while True:
@@ -283,7 +286,7 @@ class HttpTransport:
         if selected_shard := request.shard or self._settings.shard:
             request = request._replace(headers={**request.headers, SHARD_HEADER: selected_shard})
         unanswered_by: set[str] = set()
-        has_searched = False
+        has_searched = False  # A request searches for a responsive endpoint at most once.
         while not self.backend.is_closed:
             shard, failover.pool = router.route(request)  # The shard map may have changed since the last attempt.
             endpoint, pause_s, timeout_s = failover.next_attempt(now())
@@ -303,13 +306,14 @@ class HttpTransport:
                     unanswered_by.add(endpoint)
                     self._retire_connections(endpoint)
                     failover.on_no_response(endpoint, reason, now())
-                # After a timeout, the next endpoints may be at the same unreachable site, so look for one that
-                # responds.
+                # If the attempt has timed out or failed only after `SILENT_S`, the peer's whole site may be
+                # unreachable. The next endpoints may be at that site too, so look for one that responds.
                 if not has_searched and waited_s >= min(SILENT_S, timeout_s):
                     has_searched = await router.skip_silent_peers(failover.pool, endpoint, deadline - now())
             else:
                 router.on_response(request, shard, endpoint, response)
                 self.island = tuple(filter(None, response.headers.get("Quorate-Island", "").split(",")))
+                # This returns True for a success and False for an error that is worth a retry. Other errors are raised.
                 if failover.on_response(endpoint, response, now()):
                     self._has_reached_cluster = True
                     return response._replace(follows_unanswered=True) if failover.in_doubt else response
@@ -325,9 +329,11 @@ class HttpTransport:
     ) -> Awaitable[ClientResponse]:
         """Return an awaitable that makes one attempt of a request at one endpoint.
 
-        Two kinds of request need additional ones. If a request has a `probe`, as a session's keepalive does, it is
-        retried only at a peer that has answered that probe. A request that transfers large values has no fixed timeout,
-        and continues for as long as the peer answers liveness checks.
+        A request with a `probe` is retried only at a peer that has answered that probe. A session's keepalive has one,
+        so that a client which can send but not receive does not keep its lease alive.
+
+        A request that transfers large values may take longer than `timeout_s`, as long as the peer answers liveness
+        checks. Those are not long polls, so their timeout excludes the `wait_s` that is a part of `timeout_s`.
         """
         if request.probe is not None and failover.is_retrying:
             attempt = partial(self._send_after_probe, endpoint, request.probe, request, timeout_s)
@@ -379,7 +385,8 @@ class HttpTransport:
         # The peer gets an earlier deadline, so that it can report why it failed before the client gives up.
         margin_s = min(RESPONSE_MARGIN_S, timeout_s * 0.3)
         headers = {**request.headers, "Quorate-Timeout": f"{max(0.01, timeout_s - margin_s):.3f}"}
-        if endpoint not in self._settings.endpoints:  # Another cluster may have taken over a discovered address.
+        # Another cluster may have taken over a discovered address. With this header, its peer rejects the request.
+        if endpoint not in self._settings.endpoints:
             headers[CLUSTER_HEADER] = self.router.cluster
         fits_channel = request.fits_channel and not is_streamed
         detector = self.router.detector
@@ -387,6 +394,7 @@ class HttpTransport:
             try:
                 if pool is not None and _is_small_task_call(request):
                     detector.watch(timeout, endpoint, pool)
+                # `channels.send` returns None if it has not sent the request, which then uses HTTP.
                 if fits_channel and (response := await self.channels.send(endpoint, request, headers, timeout_s)):
                     return response
                 response = await self._send_http(endpoint, request, headers, is_streamed)

@@ -65,12 +65,13 @@ class ShardRouter:
         """None until a peer has responded."""
         self._map: ShardMap | None = None
         self._info = ShardMapInfo("")
+        """The response from which `_map` was built, with the map's version and the peers' addresses."""
         self._is_proxied = True
         """Whether the shard map may have come through a proxy, which the client must not bypass."""
         self.reset()
 
     def reset(self) -> None:
-        """Forget the background tasks, after they were cancelled or the process has forked."""
+        """Create the helpers that own background tasks. Call it again after those were cancelled, or after a fork."""
         self._discovery = EndpointDiscovery(self._backend, self._settings, self.pool, self._send)
         self._shards: dict[str, ShardDiscovery] = {}
         self._searches: dict[EndpointPool, _Search] = {}
@@ -122,7 +123,9 @@ class ShardRouter:
         whether the cluster is sharded, and which peer has stored the client's latest outbox entry.
         """
         map_version = response.headers.get(SHARD_MAP_HEADER, "")
-        if map_version or response.is_success:  # An error may come from a proxy, which adds no headers.
+        # Only a success without this header suggests an unsharded cluster, because an error may come from a proxy. Once
+        # the client has a map, it keeps treating the cluster as sharded.
+        if map_version or response.is_success:
             self.is_sharded = bool(map_version) or self._map is not None
             if map_version != self._info.version and self._backend.now() >= self._next_fetch_at:
                 self._next_fetch_at = self._backend.now() + MAP_INTERVAL_S
@@ -208,6 +211,7 @@ class ShardRouter:
             return
         if self._info.cluster not in ("", info.cluster):
             return  # The endpoint now belongs to another cluster.
+        # Without discovery, the map is treated as if it came through a proxy, so only configured endpoints are used.
         is_direct = self.pool.discovery_enabled and await self._discovery.is_direct(endpoint)
         if is_direct is None:
             # It is not known yet whether the endpoint is a proxy. No peer reports this version, so a later response

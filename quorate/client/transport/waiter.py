@@ -53,6 +53,7 @@ class TaskWaiter:
         self._guard = guard
         self._transport = transport
         self._listeners: dict[str, list[CompletionListener]] = {}
+        """The listeners of each awaited task, by task ID."""
         self._pending: list[str] = []
         """The tasks for which no stream polls yet."""
         self._streams: dict[BackgroundTask, dict[str, None]] = {}
@@ -136,12 +137,13 @@ class TaskWaiter:
     async def _poll(self, ids: dict[str, None]) -> None:
         """Repeat long polls for the tasks in `ids`. Notify the listeners of each finished task, and remove it.
 
-        A handler must not wait for tasks of its own cluster, so it gets a single poll that returns at once. This then
-        always raises `WaitInHandlerError`, which `_run` passes only to the listeners of the tasks that are still in
-        `ids`.
+        A handler must not wait for tasks of its own cluster, so it gets a single poll that returns at once and reports
+        the finished tasks. This method then always raises `WaitInHandlerError`, which `_run` passes only to the
+        listeners of the unfinished tasks, if there are any.
         """
 
         def on_lines(lines: list[bytes]) -> None:
+            """Pass each ended task to its listeners, or a `NotFoundError` if the cluster does not know the task."""
             for outcome in filter(None, map(decode_wait_line, lines)):
                 if isinstance(outcome, TaskInfo) and not outcome.has_ended:
                     continue

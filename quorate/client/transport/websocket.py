@@ -50,7 +50,9 @@ class Channel:
         base_url = "ws://localhost" if find_socket_path(endpoint) else f"ws{endpoint.removeprefix('http')}"
         self._url = base_url + OPEN.path
         self._fragments: list[bytes] = []
+        """The payloads of the frames of a message that has not arrived completely."""
         self._response: ChannelResponse | None = None
+        """The response that has arrived, until `request` takes it."""
 
     async def upgrade(self, headers: Mapping[str, str]) -> None:
         """Perform the handshake and check that frames get through. Raise `OSError` unless both succeed."""
@@ -117,7 +119,8 @@ class Channel:
                     self._on_message(message)
         if protocol.handshake_exc is not None:
             raise ConnectionError(f"the upgrade was refused: {protocol.handshake_exc}")
-        # A peer that stops sends its last response together with the close frame.
+        # The states after `OPEN` are `CLOSING` and `CLOSED`. A peer that stops sends its last response together with
+        # the close frame, so there is no error while `request` still has a response to take.
         if protocol.state > State.OPEN and self._response is None:
             raise ConnectionResetError("the peer closed the channel")
 
