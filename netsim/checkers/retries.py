@@ -3,7 +3,9 @@
 Invariants:
 - A call that has taken effect is replaced by a new one only if its saga has compensated. Without a choice, the saga
   has run a compensation for each such call, and the workflow has made no call after its error.
-- A call that a saga has undone never runs again with its ID, and no later execution receives its result.
+- A call that a saga has undone never runs again with its ID, and no later execution receives its result. Only
+  the operator's choice may keep the result of such a call, and only if the call precedes the saga.
+- A workflow that fails with the error of a call lists no call after that error, unless it has reported the error.
 - A journal begins again only at a restart or by the operator's choice. A retry creates no task in place of the old one.
 - A call whose error a workflow has received is not retried alone.
 - A bulk action does not retry again what has failed again since it began.
@@ -20,8 +22,8 @@ import msgspec
 from quorate.consensus.protocol.commands import IdempotentCommand, RetryTask
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workflows import REPORT_STEP, UNDO_STEP, ObservedExecution
-from quorate.scheduling.model.journal import Called, Ended, Started
+from quorate.netsim.world.workflows import BEFORE_SAGA, REPORT_STEP, UNDO_STEP, ObservedExecution
+from quorate.scheduling.model.journal import Called, Ended, Raised, Started
 from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State, TaskId
 
@@ -103,7 +105,10 @@ class RetriesRepeatNothing(LedgerChecker):
     def end(self) -> None:
         log = self.world.workflows
         sagas = {execution.task for execution in log.executions if execution.script.is_saga}
+        reporters = {execution.task for execution in log.executions if execution.script.reports_error}
         for task, _, event in log.appended:
+            if isinstance(event, Raised) and event.failed_calls and event.point.after_error and task not in reporters:
+                raise self.violation(f"workflow {task} wrongly lists {event.point.after_error} after its error")
             if isinstance(event, Ended) and event.result is not None:
                 self._effective.add(event.call)
                 self._effective.update({task} - sagas)
@@ -131,6 +136,10 @@ class RetriesRepeatNothing(LedgerChecker):
         """Return the choices of the retries between two log indexes that concern a workflow or its root."""
         retries = [*self._retries.get(task, ()), *self._retries.get(self._roots[task], ())]
         return {choice for at, choices in retries if start < at <= end for choice in choices}
+
+    def _follows_choice(self, execution: ObservedExecution, start: int) -> bool:
+        """Return whether the operator has made a choice between a log index and the start of an execution."""
+        return bool(self._list_choices(execution.task, start, self._claimed_at[execution.first.attempt.fence]) - {None})
 
     def _check_reports(self, runs: dict[str, list[_Run]]) -> None:
         for task, retries in self._retries.items():
@@ -176,6 +185,8 @@ class RetriesRepeatNothing(LedgerChecker):
                 first = compensation.execution.first
                 undone = {run.call for run in runs.get(label, ()) if run.execution.first.is_same_pass(first)}
                 later = [each for each in log.executions if each.first.follows_rewind_of(first)]
+                if label.endswith(BEFORE_SAGA):
+                    later = [each for each in later if not self._follows_choice(each, compensation.at)]
                 used = {run.call for run in runs.get(label, ()) if run.execution in later}
                 used.update([each.results[label] for each in later if label in each.results])
                 for call in sorted(undone & used):

@@ -50,6 +50,8 @@ PUBLISHED_SERVED = "served"
 """The published names: the index of an action, a third of it, and the index of the latest action that has replied."""
 READ_STEP = "r"
 """The suffix in the label of a step that runs for an update which its workflow has read."""
+BEFORE_SAGA = " before the saga"
+"""The suffix in the label of a step that precedes the saga which undoes it."""
 UNDO_STEP = "undo "
 REPORT_STEP = "report "
 """The prefixes in the labels of a compensation, and of the step with which a workflow reports its error."""
@@ -107,6 +109,7 @@ class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
     key: str = ""
     loses_worker: bool = False
     reports_error: bool = False
+    undoes_step_before_saga: bool = False
 
     @property
     def restarts(self) -> int:

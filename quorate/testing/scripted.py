@@ -24,6 +24,7 @@ from quorate.netsim.world.cluster import SimProcess, WorkflowWorkersFactory
 from quorate.netsim.world.workers import HANDLER
 from quorate.netsim.world.workflows import (
     ASYNC_WORKFLOW,
+    BEFORE_SAGA,
     DIVERGED_INDEX,
     PUBLISHED,
     PUBLISHED_GROUP,
@@ -65,6 +66,10 @@ class Token(msgspec.Struct):
     """An argument whose default differs between executions, unless the journal has it."""
 
     value: int = msgspec.field(default_factory=lambda: len(_CHANNEL.get().log.executions))
+
+
+class SimulatedError(Exception):
+    """The error of a simulated task, as a real exception. Only those carry attributes from a child to its parent."""
 
 
 class StepResult(msgspec.Struct):
@@ -128,6 +133,17 @@ def fail_once(label: str) -> StepResult:
     return result
 
 
+@workflows.step(retry=STEP_RETRY)
+def fail_always() -> None:
+    raise SimulatedError("injected by scenario")
+
+
+@workflows.step(retry=STEP_RETRY)
+def undo_step(label: str) -> StepResult:
+    """A compensation that receives an argument of its call, from which a retry can tell what it has undone."""
+    return _begin_step(UNDO_STEP + label, "undo", is_large=False)
+
+
 # --- Workflows ---
 
 
@@ -168,8 +184,16 @@ class _Performer:
             raise RuntimeError("the changed code has failed")
         work("changed", "step", 0.0, False)
 
+    def run_step_before_saga(self) -> None:
+        if self.script.undoes_step_before_saga:
+            self.run_changed_code()
+            self.see_step(work(*self.describe_step("step", BEFORE_SAGA)), BEFORE_SAGA)
+
     def iterate(self, undo: workflows.Saga | None) -> Iterator[WorkflowAction]:
         """Yield each action after registering its compensation. Perform those that do not wait."""
+        if undo is not None and self.script.undoes_step_before_saga:
+            undo(undo_step, self.label + BEFORE_SAGA)
+            self.execution.compensations.append(UNDO_STEP + self.label + BEFORE_SAGA)
         for self.index in range(self.script.start, len(self.script.actions)):  # noqa: B020 - the label needs it
             self._channel.log.reach(self.execution.task, self.index)
             self._publish()
@@ -180,6 +204,8 @@ class _Performer:
                 self._register_compensation(undo)
             if action == "spawn":
                 self.submit(action)
+            elif action == "raise":
+                fail_always()
             else:
                 yield action
 
@@ -195,7 +221,7 @@ class _Performer:
 
     def _register_compensation(self, undo: workflows.Saga) -> None:
         label = UNDO_STEP + self.label
-        if self.script.needs_operator and not self.execution.compensations:
+        if self.script.needs_operator and self.index == self.script.start:
             undo(fail_once, label)
         else:
             undo(work_async if self._is_async else work, label, "undo", self.script.run_s, False)
@@ -215,6 +241,7 @@ class _Performer:
         script = self.script
         nested: dict[WorkflowAction, tuple[WorkflowAction, ...]] = {
             "nested": ("step", "child"),
+            "nested_raise": ("raise",),
             "send": ("signal", "signal"),
         }
         if script.depth < self.index % 3:
@@ -286,6 +313,7 @@ class _Performer:
 @workflows.workflow(SYNC_WORKFLOW)
 def run_script(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
     performer = _Performer(script, token, data, is_async=False)
+    performer.run_step_before_saga()
     with performer.reporting_errors(), workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
         performer.run_changed_code()
         for action in performer.iterate(undo):
@@ -361,6 +389,7 @@ def _race(performer: _Performer) -> None:
 @workflows.workflow(ASYNC_WORKFLOW)
 async def run_script_async(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
     performer = _Performer(script, token, data, is_async=True)
+    performer.run_step_before_saga()
     with performer.reporting_errors():
         async with workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
             performer.run_changed_code()

@@ -80,6 +80,20 @@ RETRIED_SAGA = one_workflow(
         retries=(WorkflowRetry(), WorkflowRetry(0.3, choice="failure"), WorkflowRetry(failures=2, choice="start")),
     ),
 )
+UNDONE_BEFORE_SAGA = one_workflow(
+    "a saga that has undone an earlier step is retried without a choice, and then with one",
+    WorkflowParams(
+        actions=("step", "fail"),
+        is_saga=True,
+        undoes_step_before_saga=True,
+        retries=(WorkflowRetry(), WorkflowRetry(1.0, choice="failure")),
+    ),
+)
+FAILED_CHILD_SAGA = one_workflow(
+    "a child saga fails after fewer calls than its parent has made",
+    # At an even index, the child workflow is a saga too. The error of `fail` would not carry attributes to the parent.
+    WorkflowParams(actions=("step", "sleep", "nested_raise"), is_saga=True, retries=(WorkflowRetry(),)),
+)
 RETRIED_IN_BULK = one_workflow(
     "a bulk action and a request for a failed call race to retry a workflow",
     WorkflowParams(

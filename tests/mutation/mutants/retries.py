@@ -9,6 +9,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import retries
 from quorate.consensus.fsm.workflows import rewind
 from quorate.consensus.protocol.commands import RetryTask
+from quorate.node.workflows import body
 from quorate.scheduling.model.journal import Raised
 from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import Task
@@ -30,6 +31,16 @@ def overlook_calls_after_error(patch: Patcher) -> None:
 def overlook_uncompensated_calls(patch: Patcher) -> None:
     """Consider a retry safe, although it repeats a call of a saga that has no compensation."""
     patch.setattr(RetryPoint, "is_safe", property(lambda point: not (point.after_error or point.expired)))
+
+
+def overlook_undone_calls_before_saga(patch: Patcher) -> None:
+    """Consider a retry safe, although it keeps the result of a call that a later saga has undone."""
+    _change_plan(patch, lambda _run, raised: replace(raised, point=replace(raised.point, maybe_undone=())))
+
+
+def inherit_error_position_from_child(patch: Patcher) -> None:
+    """Record with a child's error where the child handled it, so that its parent takes that position for its own."""
+    patch.setattr(body, "_HANDLED_AT", "_quorate_handled_at")
 
 
 def rewind_to_start_of_workflow(patch: Patcher) -> None:

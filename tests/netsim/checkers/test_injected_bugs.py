@@ -75,6 +75,8 @@ SCENARIOS = (
     runs.REVIVED,
     runs.REPORTED_ERROR,
     runs.RETRIED_SAGA,
+    runs.UNDONE_BEFORE_SAGA,
+    runs.FAILED_CHILD_SAGA,
     runs.RETRIED_IN_BULK,
     runs.CANCELLED_SAGA,
     runs.EVICTED_SAGA,
