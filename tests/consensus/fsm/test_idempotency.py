@@ -111,6 +111,18 @@ def test_repeating_retry_request_with_same_idempotency_key_does_not_retry_task_a
     log.rejected(retry(2), "key_reused", "Idempotency-Key")
 
 
+def test_key_of_a_retry_cannot_be_reused_with_another_choice() -> None:
+    log = LogHarness()
+    log.open()
+    log.submit(new(1))
+    log.claim(1)
+    log.fail(1)
+    retry = RetryTask(id_of(1), choice="failure")
+    log.done(IdempotentCommand("k", msgspec.msgpack.encode(retry)))
+    other = replace(retry, choice="start")
+    log.rejected(IdempotentCommand("k", msgspec.msgpack.encode(other)), "key_reused", "Idempotency-Key")
+
+
 @pytest.mark.slow
 def test_history_keeps_more_than_100_000_keys_while_the_state_stays_small() -> None:
     log, largest = LogHarness(), 0

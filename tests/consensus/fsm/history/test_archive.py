@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.history import archive
 from quorate.consensus.fsm.history.archive import PART_BYTES, RECENT_MS, RESTORED_MS
 from quorate.consensus.protocol.commands import Done, Finish, Limits, RetryTask, SetLimits, SetResult
-from quorate.scheduling.model.journal import Retried
+from quorate.scheduling.model.journal import AcceptCancel, Retried
 from tests.consensus.fsm.harness import check_invariants, copy_of, encode, id_of, new
 from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
@@ -128,6 +128,20 @@ def test_call_that_succeeds_after_its_workflow_has_failed_is_kept_as_a_failure(l
     log.claim(2)
     log.raise_error_before(Finish(id_of(2), log.task(2).fence, (SetResult(b"1"),)))
     assert [log.row(number).is_failure for number in (2, 3)] == [True, False]
+
+
+def test_cancelled_child_workflow_is_kept_as_a_failure(log: WorkflowHarness) -> None:
+    log.start()
+    log.call(1, new(2, handler="flow"), new(3))
+    log.claim(2)
+    log.suspend(2)
+    log.raise_error()
+    log.claim(2)
+    log.end(2, AcceptCancel())
+    assert [(log.state(number), log.row(number).is_failure) for number in (2, 3)] == [
+        ("cancelled", True),
+        ("cancelled", False),
+    ]
 
 
 def test_removal_of_a_named_record_invalidates_earlier_lookups(log: WorkflowHarness) -> None:

@@ -582,6 +582,16 @@ def test_retry_runs_failed_and_cancelled_children_again_with_their_ids(log: Work
     assert log.events()[-1] == Ended(id_of(2), b"1", peer="a")
 
 
+def test_retry_from_the_start_waits_until_the_cancelled_children_have_stopped(log: WorkflowHarness) -> None:
+    log.start()
+    log.call(1, new(2))
+    fence = log.claim(2)
+    log.raise_error()
+    log.rejected(RetryTask(ONE, choice="start"), "children_running")
+    log.done(ReportStop(id_of(2), fence, "", True))
+    log.done(RetryTask(ONE, choice="start"))
+
+
 def test_repeated_call_uses_the_history_and_does_not_repeat_a_success(log: WorkflowHarness) -> None:
     log.start()
     log.call(1, new(2), new(3), new(4))
