@@ -158,21 +158,18 @@ class ChildHandle(_HandleInBody):
         return not self._call.has_fired or self.cancelled()
 
     def exception(self, timeout: Duration | None = None) -> QuorateError | None:
-        """Wait for the call, and return its error, or None if it has succeeded.
-
-        An outcome with neither result nor error is a cancellation. The outcome then counts as read, so a failure is not
-        reported as ignored, and a retry knows that the code may depend on it.
-        """
+        """Wait for the call, and return its error, or None if it has succeeded."""
         if not self.done():
             self._workflow.require_sync("`handle.result()`", "`await handle`")
             with self._workflow.timeout(timeout, f"task {self.id} did not finish") as wait:
                 wait(self._call)
-        self._workflow.replay.calls.observe(self._call)
-        self._call.is_read = True
+        self._workflow.replay.calls.observe(self._call)  # A retry must know that the code may depend on this outcome.
+        self._call.is_read = True  # A failure that the code has read is not reported as ignored.
         outcome = self._call.outcome
         assert outcome is not None
         if outcome.error is not None:
             return self._workflow.restore_error(self._call, outcome.error)
+        # An outcome with neither a result nor an error is a cancellation.
         return TaskCancelledError(self.id, "") if outcome.result is None else None
 
     def result(self, timeout: Duration | None = None) -> Any:
@@ -1025,8 +1022,10 @@ class Body:
         # Neither an unwinding nor a restart is a failure, although both arrive as exceptions.
         if raised is None or not self.is_active or find_restart(raised):
             return
+        # An error that an object of another event loop has caused holds the workflow, and must start no compensation.
         self.check_error(raised)
-        vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)  # See `_note_handled_error`.
+        # The request count tells a retry which later calls were only a reaction to this exception.
+        vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
         yield from self._end_started_work(saga)
         if starts:
             self.replay.sagas.begin_compensation(saga.block, self.replay.calls.request_count)

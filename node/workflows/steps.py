@@ -208,14 +208,15 @@ class StepScheduler:
         unwanted = [
             call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
         ]
-        # If a whole attempt has timed out, the replay has marked every queued step with that timeout, which has no
-        # `call`. It fails only the step that its stack shows. The others lose the mark and run again.
+        # The timeout of a whole attempt names no step (`timeout.call` is None), so the replay marks every queued step
+        # with it. Only the step that appears in the timeout's stack trace fails. The others run again.
         hung = next(filter(_has_hung_attempt, unwanted), None)
         for call in unwanted:
             if call.timeout is not None and call.timeout.call is None and call is not hung:
                 call.timeout = None
             if call.is_cancelled or call.timeout is not None:
                 self._replay.calls.take_step(call)
+                # Cancelling a step with earlier tries queues it even while a try runs. That try reports its outcome.
                 if call not in self.running:
                     self._queue_outcome(call, self._describe_stop(call))
         calls = [call for call in self.running if call.is_cancelled and call not in self._asked_to_stop]

@@ -242,15 +242,14 @@ def force_release(store: Store, command: ForceRelease) -> Done:
     if not holders:
         raise Rejection("not_held.lock", field="name", kind=command.kind, name=command.name)
     for ticket in holders:
-        if ticket.number in store.locks.tickets.records:
-            until = now.elapsed + BREAK_RETENTION_MS
-            broken = ForcedRelease(now.stamp, command.principal, command.reason, ticket.owner, ticket.fence, until)
-            record_break(store, store.locks.primitives.records[address], broken)
-            # An owner that still waits for further locks has not begun to use this one, so it can go at once.
-            if command.is_immediate or not is_fully_granted(store, ticket.first):
-                remove_ticket(store, ticket, "broken", command.reason)
-            else:
-                _revoke(store, ticket)
+        until = now.elapsed + BREAK_RETENTION_MS
+        broken = ForcedRelease(now.stamp, command.principal, command.reason, ticket.owner, ticket.fence, until)
+        record_break(store, store.locks.primitives.records[address], broken)
+        # An owner that still waits for further locks has not begun to use this one, so it can go at once.
+        if command.is_immediate or not is_fully_granted(store, ticket.first):
+            remove_ticket(store, ticket, "broken", command.reason)
+        else:
+            _revoke(store, ticket)
     return Done([str(ticket.fence) for ticket in holders])
 
 

@@ -142,6 +142,6 @@ class BlobIndex:
             self._users.setdefault(blob, Counts()).adjust(user, change)
             if blob not in self.references:
                 del self._users[blob]
-            # During a restore, references are counted before the blobs are loaded. `adjust` then indexes the blob.
+            # A restore counts the references before it loads the blobs. `BlobIndex.adjust` then indexes each blob.
             if blob in self.records:
                 self.unreferenced.include((self.records[blob].until_elapsed, blob), blob not in self.references)

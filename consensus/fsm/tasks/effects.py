@@ -105,8 +105,8 @@ class StagedEffects(msgspec.Struct):
             if ticket.number in store.locks.tickets.records:
                 remove_ticket(store, ticket, "released")
         for arrival in self.arrivals:
-            # Validation has covered every rejection but one: a client may have used the same idempotency key for an
-            # earlier arrival of this party. The arrival is then skipped, because other effects are already applied.
+            # A barrier rejects an arrival that reuses the idempotency key of an earlier one of the same participant.
+            # `validate` does not check this. Other effects are already applied, so the arrival is skipped.
             with suppress(Rejection):
                 arrive(store, arrival)
         if self.changes is not None:

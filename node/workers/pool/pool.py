@@ -945,14 +945,15 @@ class WorkerPool:
         job.has_timed_out_in_stall = job.delayed_s >= MAX_EXTENSION_S
         is_still_delayed = job.has_timed_out_in_stall and worker.watch.is_delaying
         if job.has_timed_out_in_stall and not is_still_delayed:
-            # The stall is over, so the attempt itself may hang. It must eventually be alone, and time out.
+            # The stall is over, so the attempt itself may be hanging. Each requeue halves the number of attempts that
+            # may share its worker, until it runs alone and its timeout counts as a failure.
             job.next_group_size = worker.bisected_group_size
         self._cancel(job, "timeout")
-        # This is true if the current check has found the attempt inside a synchronous handler or step.
-        is_executing = job.seen_in_sync_call_at >= self._checked_at
-        if is_still_delayed and not worker.is_process and not is_executing:
+        is_in_sync_call = job.seen_in_sync_call_at >= self._checked_at
+        if is_still_delayed and not worker.is_process and not is_in_sync_call:
             # A neighbour blocks the event loop of an in-process worker, which cannot be killed. The attempt is
-            # reported now, because the worker can cancel it only when the loop runs again.
+            # reported now, because the worker can cancel it only when the loop runs again. One in a synchronous call
+            # is excluded, because an outcome must not be reported while its handler is running.
             worker.detach(job)
             self._report(job, self._decide_timeout_outcome(job))
 
