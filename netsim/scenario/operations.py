@@ -250,7 +250,7 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
 
 WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
-    "long_sleep", "deadlock", "serve", "handle", "send", "raise", "nested_raise",
+    "long_sleep", "deadlock", "serve", "handle", "send", "raise", "nested_raise", "early_step",
 ]  # fmt: skip
 WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
 
@@ -284,6 +284,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             arrived, and another one between reading and answering it.
             `send` finds the workflow by its own key, and then signals a new child three times, of which it reads two.
             `raise` is a step that always raises an exception, and `nested_raise` calls a child workflow with one.
+            `early_step` must be the first action. It runs before the saga, which nevertheless undoes it.
         throttle: The key of a throttle that lets one workflow run at a time. The action `deadlock` calls a child with
             the same key, and catches the error.
         is_async: Whether the workflow is an `async def` function.
@@ -300,7 +301,6 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
         repeats_keys: Whether the client repeats its requests once their keys have left the replicated state.
         reports_error: Whether the workflow runs a step after its error, so that a retry needs a choice.
         retries: Further requests to retry the workflow, which have no idempotency key.
-        undoes_step_before_saga: Whether the workflow runs a step before its saga, which a compensation undoes.
     """
 
     actions: tuple[WorkflowAction, ...] = ("step", "child")
@@ -319,7 +319,6 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
     repeats_keys: bool = False
     reports_error: bool = False
     retries: tuple[WorkflowRetry, ...] = ()
-    undoes_step_before_saga: bool = False
 
 
 OperationParams = (

@@ -131,7 +131,6 @@ class WorkflowClient(SimClient):
             params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator, throttle=params.throttle
         )
         script = replace(script, loses_worker=params.loses_worker, reports_error=params.reports_error)
-        script = replace(script, undoes_step_before_saga=params.undoes_step_before_saga)
         throttle = Throttle(params.throttle, running=1) if params.throttle else None
         if "send" in params.actions:
             script = replace(script, key=self.key)

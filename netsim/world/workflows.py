@@ -90,6 +90,8 @@ class WorkflowWorkers(Protocol):
 class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a scripted workflow does. `WorkflowParams` describes most fields.
 
+    The arguments of a child include the defaults, so a new field changes the run of every seed. A new action does not.
+
     Attributes:
         changed_at: The simulation time of an incompatible deploy.
         start: The index of the first action after the latest restart.
@@ -109,7 +111,6 @@ class WorkflowScript(msgspec.Struct, frozen=True, omit_defaults=True):
     key: str = ""
     loses_worker: bool = False
     reports_error: bool = False
-    undoes_step_before_saga: bool = False
 
     @property
     def restarts(self) -> int:

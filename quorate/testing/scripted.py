@@ -185,15 +185,12 @@ class _Performer:
         work("changed", "step", 0.0, False)
 
     def run_step_before_saga(self) -> None:
-        if self.script.undoes_step_before_saga:
+        if "early_step" in self.script.actions[self.index :]:
             self.run_changed_code()
             self.see_step(work(*self.describe_step("step", BEFORE_SAGA)), BEFORE_SAGA)
 
     def iterate(self, undo: workflows.Saga | None) -> Iterator[WorkflowAction]:
         """Yield each action after registering its compensation. Perform those that do not wait."""
-        if undo is not None and self.script.undoes_step_before_saga:
-            undo(undo_step, self.label + BEFORE_SAGA)
-            self.execution.compensations.append(UNDO_STEP + self.label + BEFORE_SAGA)
         for self.index in range(self.script.start, len(self.script.actions)):  # noqa: B020 - the label needs it
             self._channel.log.reach(self.execution.task, self.index)
             self._publish()
@@ -201,12 +198,12 @@ class _Performer:
             if action == "restart":
                 self._restart()
             if undo is not None:
-                self._register_compensation(undo)
+                self._register_compensation(undo, action)
             if action == "spawn":
                 self.submit(action)
             elif action == "raise":
                 fail_always()
-            else:
+            elif action != "early_step":
                 yield action
 
     def _publish(self) -> None:
@@ -219,9 +216,12 @@ class _Performer:
             self._context.progress(self.index)
             self.execution.published = self.index
 
-    def _register_compensation(self, undo: workflows.Saga) -> None:
+    def _register_compensation(self, undo: workflows.Saga, action: WorkflowAction) -> None:
         label = UNDO_STEP + self.label
-        if self.script.needs_operator and self.index == self.script.start:
+        if action == "early_step":
+            label += BEFORE_SAGA
+            undo(undo_step, self.label + BEFORE_SAGA)
+        elif self.script.needs_operator and not self.execution.compensations:
             undo(fail_once, label)
         else:
             undo(work_async if self._is_async else work, label, "undo", self.script.run_s, False)

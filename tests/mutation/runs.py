@@ -83,9 +83,8 @@ RETRIED_SAGA = one_workflow(
 UNDONE_BEFORE_SAGA = one_workflow(
     "a saga that has undone an earlier step is retried without a choice, and then with one",
     WorkflowParams(
-        actions=("step", "fail"),
+        actions=("early_step", "step", "fail"),
         is_saga=True,
-        undoes_step_before_saga=True,
         retries=(WorkflowRetry(), WorkflowRetry(1.0, choice="failure")),
     ),
 )
