@@ -209,7 +209,11 @@ class _Performer:
     def _publish(self) -> None:
         """Publish most indexes. Some replays omit the committed one, as if a deploy had removed that call."""
         first = self.execution.first
-        is_removed = first.attempt.fence % 2 and self.index == first.published
+        # A value from before a retry is not omitted. The previous index could be committed in its place, and a replay
+        # that omits that index instead would simulate a deploy that replaces a value, not one that removes it.
+        same_pass = (each for each in self._channel.log.executions if each.first.is_same_pass(first))
+        is_committed = self.index == first.published and any(each.published >= self.index for each in same_pass)
+        is_removed = first.attempt.fence % 2 and is_committed
         if self.index % 3 and not is_removed:
             action_index.set(self.index)
             group_index.set(self.index // 3)
