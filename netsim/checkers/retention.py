@@ -17,7 +17,7 @@ from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workflows import WHOLE_JOURNAL_BYTES
+from quorate.netsim.world.workflows import WHOLE_JOURNAL_BYTES, is_same_journal
 from quorate.scheduling.model.history import RetentionFloor, ShareId
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
@@ -181,7 +181,7 @@ class RetentionKept(LedgerChecker):
             return
         expected = journals[max(journals)]
         found = [entry.event for entry in read_journal(peer.replica, task, 0, WHOLE_JOURNAL_BYTES).entries]
-        if found != expected:
+        if not is_same_journal(expected, found):
             raise self.violation(
                 f"peer {peer.id} has the failed workflow {task.id}, but not the journal that its retry needs "
                 f"({len(found)} entries instead of {len(expected)})"

@@ -276,7 +276,7 @@ class WorkflowLog:
             new = current[len(journal) :]
             self.appended += [(task, journal, event) for event in new]
             journal += new
-            if len(journal) != record.length or not _is_same(journal, current):
+            if len(journal) != record.length or not is_same_journal(journal, current):
                 self.rewritten.append(task)
 
     def list_journals(self) -> Iterator[tuple[TaskId, list[JournalEvent]]]:
@@ -319,7 +319,7 @@ def _has_begun_again(earlier: list[JournalEvent], current: list[JournalEvent]) -
     return any(isinstance(event, Started) and event not in current for event in earlier)
 
 
-def _is_same(earlier: list[JournalEvent], current: list[JournalEvent]) -> bool:
+def is_same_journal(earlier: list[JournalEvent], current: list[JournalEvent]) -> bool:
     """Compare two copies of a journal. The value of a signal that another run has received may have been erased."""
     passed_on = {
         at for each in current if isinstance(each, SignalsWithdrawn) and each.next_run for at in each.positions
