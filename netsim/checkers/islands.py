@@ -57,6 +57,11 @@ class OutboxDelivered(Checker):
                 )
             if entry.state == "unreadable" and self.world.injected["bit_rot"]:
                 continue  # The peer detected and reported the corruption.
+            # A restarted peer has only its wall clock to measure an entry's age. If that clock was wrong by more than
+            # the retention of keys, the peer must assume that a key has expired, and reports that instead of sending.
+            clock = self.world.hosts[peer_id].clock
+            if entry.state == "unknown" and clock.offset_range_ms >= peer.machine.limits.history_ms:
+                continue
             if entry.state != "delivered":
                 raise self.violation(
                     f"outbox entry {number} of peer {peer_id} (key {key!r}) was not delivered to the cluster; it is "

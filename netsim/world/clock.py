@@ -24,6 +24,7 @@ class VirtualClock:
         self._from_world = 0.0
         self._from_own = 0.0
         self._offset_ms = self._greatest_offset_ms = 0
+        self._least_offset_ms = 0
         self.has_jumped = False
         self.skipped_s = 0.0
         """The time that the wall clock has counted and the monotonic clock has not, because it was skipped."""
@@ -38,6 +39,12 @@ class VirtualClock:
         self.has_jumped |= offset_ms != self._offset_ms
         self._offset_ms = offset_ms
         self._greatest_offset_ms = max(self._greatest_offset_ms, offset_ms)
+        self._least_offset_ms = min(self._least_offset_ms, offset_ms)
+
+    @property
+    def offset_range_ms(self) -> int:
+        """The difference between the greatest and the least offset that the wall clock has had."""
+        return self._greatest_offset_ms - self._least_offset_ms
 
     def set_rate(self, rate: float) -> None:
         """Change the clock's rate without changing its current reading."""

@@ -43,7 +43,9 @@ FAST = {"kill-anywhere", "raft", "workflows"}
 SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100, "workflows": 50}
 MUTANT_SEEDS = {known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds}
 """The profiles and seeds that detect the mutants for which no scripted scenario exists."""
-ALL_SEEDS = sorted({(profile, seed) for profile in SEEDS for seed in range(SEEDS[profile])} | MUTANT_SEEDS)
+SOAK_SEEDS = {("mixed-workflows", 445928705), ("mixed-workflows", 490486615), ("crossed", 81500007)}
+"""Seeds on which a checker has rejected correct behaviour during a soak."""
+ALL_SEEDS = sorted({(profile, seed) for profile in SEEDS for seed in range(SEEDS[profile])} | MUTANT_SEEDS | SOAK_SEEDS)
 
 
 def profile_param(profile: str, *values: object, slow: bool = True) -> object:
