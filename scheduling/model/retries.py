@@ -40,7 +40,7 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     maybe_undone: CallNames = ()
     """The calls before a saga that one of its compensations may have undone. A retry from the failure skips them."""
     undone_by: CallNames = ()
-    """Those compensations. Their names let an operator tell a refund from the release of a failed reservation."""
+    """The compensations that have run, if `maybe_undone` has a call. They let an operator recognize a refund."""
     expired: CallNames = ()
     """The child workflows that must start again, because the history no longer has their journals."""
 

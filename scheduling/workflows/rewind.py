@@ -6,7 +6,8 @@ has compensated since then, or else the error itself.
 
 | Call | In the retry |
 |---|---|
-| In such a saga, or after the error as a timer or in its handling | It is *discarded*, so a new call takes its place. |
+| In such a saga, or made after the error by code that handles it | It is *discarded*, so a new call takes its place. |
+| A timer that was started after the error | It is discarded too. |
 | Any other call without a result, unless the code had acted on that before the error | It is *repeated* with its ID. |
 | The rest | It keeps its outcome. |
 
@@ -64,26 +65,23 @@ class SagaBlock:
         # each compensation after its call. `release` would then be paired with the wrong call.
         return self.paired if first in self.paired else []
 
-    def find_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> dict[str, str]:
-        """Return the compensations' arguments that may be meant for a call outside the block.
+    def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
+        """Return the digests of the compensations' arguments that may be meant for a call outside the block.
 
-        The result maps the digest of each such argument to the name of its compensation. An argument is explained, and
-        left out, if a call in the block that may have had an effect has received it too. In `undo(refund, order);
-        charge(order)`, a successful charge explains `order`, because the refund is then meant for that charge.
+        An argument is explained, and left out, if a call in the block that may have had an effect has received it too.
+        In `undo(refund, order); charge(order)`, a successful charge explains `order`.
         """
-        unexplained: dict[str, str] = {}
+        digests: set[str] = set()
         for call in self.calls:
             if call.record.compensates:
-                unexplained |= dict.fromkeys(list_argument_digests(call.record.fingerprint), call.record.name)
-        # No call has followed one of the compensations, so it may undo a call outside the block, whatever its
-        # arguments are.
+                digests |= list_argument_digests(call.record.fingerprint)
+        # With more compensations than calls, one of them may undo an earlier call, whatever its arguments are.
         if self.unpaired_compensations:
-            return unexplained
+            return digests
         for call in self.calls:
             if call.record.can_take_effect and call.id in may_have_effect:
-                for digest in list_argument_digests(call.record.fingerprint):
-                    unexplained.pop(digest, None)
-        return unexplained
+                digests -= list_argument_digests(call.record.fingerprint)
+        return digests
 
 
 class Sagas:
@@ -234,39 +232,37 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     first_calls = in_sagas_or_causes or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
     kept = [call for call in completed if call not in in_sagas]
-    maybe_undone = _find_maybe_undone(run, sagas, kept)
+    maybe_undone = _list_maybe_undone(run, sagas, kept)
+    # Several compensations often share an argument, such as the order's ID, so the preview names all of them.
+    compensations = [call.record.name for call in in_sagas if call.record.compensates]
     return RetryPoint(
         call=first_calls[0].record.name if first_calls else "",
         repeats=select_names(repeats),
         maybe_undone=select_names([call.record.name for call in maybe_undone]),
-        undone_by=select_names(maybe_undone.values()),
+        undone_by=select_names(compensations) if maybe_undone else (),
         after_error=select_names(after_error),
         completed=select_names([call.record.name for call in completed]),
     )
 
 
-def _find_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequence[Call]) -> dict[Call, str]:
-    """Return the `kept` calls that a compensation of a later saga may have undone, with that compensation's name.
+def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequence[Call]) -> list[Call]:
+    """List the `kept` calls that precede a saga, and that one of its compensations may have undone.
 
     With `charge(order)`, followed by a saga with `undo(refund, order); ship(order)`, a retry would ship a refunded
     order. The code does not say which call a compensation undoes, so the evidence is an argument of the compensation
     that an earlier call has received or returned, and that the saga's own calls do not explain.
     """
-    # For each such argument, the start of the last saga that has it, and the name of its compensation.
-    evidence: dict[str, tuple[int, str]] = {}
+    saga_starts: dict[str, int] = {}  # For each such argument, the start of the last saga that has it.
     for block in sorted(sagas, key=lambda block: block.entered_at):
-        for digest, compensation in block.find_unexplained_arguments(run.may_have_effect).items():
-            evidence[digest] = (block.entered_at, compensation)
-    if not evidence:
-        return {}
-    maybe_undone = {}
+        saga_starts |= dict.fromkeys(block.list_unexplained_arguments(run.may_have_effect), block.entered_at)
+    if not saga_starts:
+        return []
+    maybe_undone = []
     for call in kept:
         digests = list_argument_digests(call.record.fingerprint)
         if call.outcome is not None and call.outcome.result:
             digests |= list_result_digests(call.outcome.result)
-        for digest in sorted(digests & evidence.keys()):
-            saga_start, compensation = evidence[digest]
-            # Only a call that was requested before the saga began counts.
-            if call.number <= saga_start:
-                maybe_undone[call] = compensation
+        # Calls are numbered from 1, so the default of 0 never matches a value that no compensation has received.
+        if any(call.number <= saga_starts.get(digest, 0) for digest in digests):
+            maybe_undone.append(call)
     return maybe_undone

@@ -353,7 +353,8 @@ def test_compensation_with_a_value_of_a_call_before_its_saga_needs_a_choice(
 
     handle = services.fail(order)
     point = "reserve" if shape == "reserve and ship" else "ship"
-    effect = f"continue at `{point}` without repeating `pay`, which `set_status` may have undone"
+    compensations = "`release` and `set_status`" if shape == "reserve and ship" else "`set_status`"
+    effect = f"continue at `{point}` without repeating `pay`, which {compensations} may have undone"
     check_needs_choice(cluster, handle, effect)
 
     handle.retry(from_="start")
@@ -374,7 +375,7 @@ def test_surplus_compensation_needs_a_choice_although_the_saga_uses_its_argument
             undo(services.sync["release"], 8)
             services.sync["ship"](7)
 
-    effect = "continue at `reserve` without repeating `charge`, which `set_status` may have undone"
+    effect = "continue at `reserve` without repeating `charge`, which `release` and `set_status` may have undone"
     check_needs_choice(cluster, services.fail(order), effect)
 
 
