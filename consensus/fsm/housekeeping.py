@@ -81,13 +81,21 @@ class Housekeeper:
             store.timers.quiet_until = self._first_tracked()
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return when housekeeping next needs a log entry, as (cluster monotonic time, scheduling time) or None."""
-        # The earliest time on each clock, by `Job.by_wall`.
-        times: dict[bool, int] = {}
+        """Return when housekeeping next needs a log entry, in cluster monotonic time and in scheduling time.
+
+        Each time is None if no job waits for that clock. If a job has an `idle_due`, it replaces `due`.
+        """
+        monotonic_ms: int | None = None
+        scheduling_ms: int | None = None
         for job, queue in compress(self._jobs, self._queues):
-            if (time := (job.idle_due or job.due)(self._store, queue[0])) is not None:
-                times[job.by_wall] = min(time, times.get(job.by_wall, time))
-        return times.get(False), times.get(True)
+            due_ms = (job.idle_due or job.due)(self._store, queue[0])
+            if due_ms is None:
+                continue
+            if job.by_wall:
+                scheduling_ms = due_ms if scheduling_ms is None else min(due_ms, scheduling_ms)
+            else:
+                monotonic_ms = due_ms if monotonic_ms is None else min(due_ms, monotonic_ms)
+        return monotonic_ms, scheduling_ms
 
     def _first_tracked(self) -> int:
         """Return when the first item of the tracked queues is due."""

@@ -110,10 +110,12 @@ def record_duplicate(store: Store, duplicate: NewTask, existing: TaskId) -> None
 
 
 def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
-    """Return the task that an idempotency key leads to although no task holds that key, or None.
+    """Return the task that an earlier request with this idempotency key received, or None.
 
-    There are two such cases: an update with start that has not been answered yet, and a recent submission that was
-    answered with an existing task because of its unique key (see `record_duplicate`).
+    A task stores the key of the request that created it. This function finds the keys that no task stores:
+
+    - The key of an update with start that has not been answered yet.
+    - The key of a recent submission that received an existing task with the same unique key.
     """
     pending = updates.find_pending_start(store, namespace, key)
     # Every submission has a key, so the expensive name is built only if there are records to search.

@@ -153,19 +153,19 @@ class StateMachine:
         self._next_due = None
         now.index = index
         now.term = term
-        steps = 0
+        expiry_steps = 0  # Expiring sessions uses part of the housekeeping budget of this entry.
         if isinstance(batch, DecodedEntry):
             self._advance_time(batch)
             # `self.index` is still the index of the previous entry, because `_publish` runs last.
             if not self.index:  # This is a new cluster's first entry, which alone sets the level without `RaiseLevel`.
                 now.level = max(now.level, batch.initial_level)
             if batch.expiry is not None:
-                steps = leases.expire(store, batch.expiry)
+                expiry_steps = leases.expire(store, batch.expiry)
             self._apply_ops(batch.ops, commands)
         else:
             start_recovered_cluster(store, batch)
 
-        self._housekeeper.run(steps)
+        self._housekeeper.run(expiry_steps)
         # Create the next runs of workflows that have left signals unread, and fail tasks to break deadlocks. A new run
         # can complete a deadlock, and a workflow that is failed for a deadlock can need a next run.
         while store.next_runs or store.throttle_index.suspects:
@@ -173,7 +173,7 @@ class StateMachine:
             deadlocks.resolve(store, endings.fail)
         if store.stale_priorities:
             recompute_priorities(store)
-        if store.reconciliation.index.disputed:
+        if store.reconciliation.index.disputed:  # Some tasks have unresolved conflicts.
             record_ended_tasks(store)
 
         self.claimable.update()

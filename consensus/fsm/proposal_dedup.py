@@ -46,10 +46,12 @@ class ProposalDedup:
         """The (operation number, result) pairs of the current log entry, by peer ID."""
         # Rebuild the caches of a restored snapshot in log order. A key is (peer, incarnation, log index).
         for key in sorted(store.proposal_results.records, key=lambda key: key[2]):
+            peer, _incarnation, _index = key
             results = store.proposal_results.records[key].results
-            cache = self._caches[key[0]]
+            highest_number, _ = max(results)
+            cache = self._caches[peer]
             cache.by_number.update(results)
-            cache.batches.append((max(results)[0], key))
+            cache.batches.append((highest_number, key))
 
     def recorded(self, peer: str, incarnation: int, number: int) -> Applied | None:
         """Return an operation's result if it was applied and the result is still retained."""
@@ -61,7 +63,9 @@ class ProposalDedup:
     def apply_once(self, op: Op, command: Command, apply_op: Callable[[Store, Op, Command], Applied]) -> Applied:
         """Apply an operation if it is new, and otherwise return its cached result.
 
-        `apply_op` applies the command. A duplicate whose result the peer has already received returns `ACKNOWLEDGED`.
+        `apply_op` applies the command. A peer's `floor` is the operation number below which it has received all
+        results. A duplicate below the floor returns `ACKNOWLEDGED` once its result has left the cache.
+
         An operation from an earlier process of the peer, or one that would exceed a limit of the cache, is rejected
         without being applied. The caller must call `flush` after the last operation of the log entry.
         """

@@ -50,10 +50,11 @@ def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
 def next_published_version(store: Store, values: Mapping[str, VersionedValue]) -> int:
     """Return the version for the next change to a workflow's published values."""
     # After a recovery, a reader may know higher versions than the surviving data has. The recovery has set
-    # `now.version` from the clock, so the quotient grows by 1 for each millisecond up to the recovery. It is above
-    # every old version, unless the workflow has published more than once per millisecond.
+    # `now.version` from the clock, so the division yields the time of the recovery in milliseconds, plus a constant.
+    # That number exceeds every old version, unless the workflow has published more than once per millisecond.
     floor = store.now.version // TOKENS_PER_MS if store.now.recovered_index else 0
-    return 1 + max([floor, *[each.version for each in values.values()]])
+    versions = [each.version for each in values.values()]
+    return max([floor, *versions]) + 1
 
 
 def _raise_published_versions(store: Store) -> None:

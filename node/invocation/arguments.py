@@ -89,8 +89,10 @@ def prepare_arguments(
     except DivergenceError as error:
         # An inline step, which has an `origin`, got its arguments from the running code, so no deploy is the cause.
         return _make_error("BadArguments", str(error)) if context.origin else stall("diverged", str(error))
-    except (MissingResult, NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
-        return _make_error("MissingResult" if isinstance(error, MissingResult) else "BadArguments", str(error))
+    except MissingResult as error:
+        return _make_error("MissingResult", str(error))
+    except (NestingTooDeepError, msgspec.DecodeError, RecursionError) as error:
+        return _make_error("BadArguments", str(error))
     except ConversionError as error:
         problem = str(error) if isinstance(error, BadArguments) else f"{handler.name}: argument {error}"
         # The digest describes the handler's types at the submission. If they differ here, a deploy may be at fault.
@@ -160,10 +162,11 @@ def _convert_arguments(attempt: Attempt, handler: Handler, arguments: Any, read:
     # An argument that refers to another task's result was recorded without that value, so it is validated as new. The
     # references in `arguments` have already been replaced, so only the stored JSON shows which arguments had one.
     stored = msgspec.json.decode(attempt.args) if is_recorded and RESULT_MARKER in attempt.args else []
-    unchecked = {each.name for each in converter.locate_arguments(stored) if may_have_references(each.value)}
+    with_references = {each.name for each in converter.locate_arguments(stored) if may_have_references(each.value)}
+    read_argument = read or _read_argument
     for argument in converter.locate_arguments(arguments):
-        value = (read or _read_argument)(argument, is_recorded and argument.name not in unchecked)
-        argument.container[argument.key] = value
+        is_validated = is_recorded and argument.name not in with_references
+        argument.container[argument.key] = read_argument(argument, is_validated)
 
 
 def _decode_arguments(
@@ -190,7 +193,6 @@ def _decode_arguments(
         attempt = msgspec.structs.replace(attempt, results=used)
         typed = _decode_results(attempt, values, find_handler) if find_handler else {}
         references = _References(attempt, typed, partial(values.load, decode=decode))
-        # The tagged form lets a parameter without an annotation receive the result's type.
         arguments = references.fill(encode_untyped)
     else:
         arguments = values.load(attempt.args, decode) if attempt.args else {}
@@ -200,11 +202,11 @@ def _decode_arguments(
     # A result whose type no tag describes is still in its JSON form. Built-in handlers are meant to work with that.
     if references and references.needs_annotations and not handler.name.startswith("builtin."):
         # `restore_results` needs the JSON data from before the conversion, which has changed `arguments` in place, so
-        # the arguments and results are decoded again. In `kept`, a result such as a dataclass is the object itself.
+        # the arguments and results are decoded again.
         references = _References(attempt, references.typed, values.load)
-        kept = references.fill(encode_or_keep)
-        if type(kept) is type(arguments):  # `restore_results` walks both by the same keys or positions.
-            converter.restore_results(arguments, references.fill(encode_untyped), kept)
+        with_objects = references.fill(encode_or_keep)
+        if type(with_objects) is type(arguments):  # `restore_results` walks both by the same keys or positions.
+            converter.restore_results(arguments, references.fill(encode_untyped), with_objects)
     return arguments
 
 
@@ -241,8 +243,9 @@ class _References:
         form, and `needs_annotations` is set. If many references repeat the same results, and the copies exceed
         `REPEATED_MAX_BYTES`, this method raises `BadArguments`.
         """
-        # The budget is one copy of each result plus `REPEATED_MAX_BYTES` for further copies. An inline result adds its
-        # size once. A blob adds it twice, because its bytes may grow when they are encoded as JSON.
+        # The budget is one copy of each result plus `REPEATED_MAX_BYTES` for further copies. For an inline result,
+        # `value_size` equals `len`, so its size counts once. For a blob, `len` measures only a short reference, so its
+        # size counts about twice. That allows for bytes that grow when they are encoded as JSON.
         results = self._attempt.results.values()
         left_bytes = REPEATED_MAX_BYTES + sum([2 * value_size(each) - len(each) for each in results])
 
@@ -260,7 +263,8 @@ class _References:
                     f"the arguments repeat more than {REPEATED_MAX_BYTES:,} bytes of results; pass each handle once"
                 )
             try:
-                return data if (part := self._look_up(reference)) is None else encode(part)
+                typed_value = self._look_up(reference)
+                return data if typed_value is None else encode(typed_value)
             except ConversionError:
                 self.needs_annotations = True
                 return data
@@ -341,7 +345,7 @@ def _list_validated(handler: Handler, context: Context) -> set[bytes]:
     with restoring() as restoration:
         for argument in handler.converter.locate_arguments(join_arguments(*split_arguments(context.args))):
             with contextlib.suppress(ConversionError):
-                argument.codec.encode(argument.value, True)
+                argument.codec.encode(argument.value, references=True)
     return restoration.validated
 
 

@@ -71,19 +71,20 @@ class _Call:
     """A failure of the arguments or the result. Middleware that suppresses errors must not turn it into a success."""
 
     def prepare(self) -> AttemptOutcome | None:
-        """Convert the arguments. Return None to go on, or the outcome of an attempt that is held or returned.
+        """Load and convert the arguments. Return None if the attempt goes on to its middleware.
 
-        Invalid arguments also give None. Their failure is kept in `failure`, and `raise_if_failed` raises it inside the
-        middleware, before the handler would be called.
+        If the task must be held or go back to the queue instead, return that outcome. A failure, for example because of
+        invalid arguments, is not returned but stored in `failure`. `raise_if_failed` later raises it inside the
+        middleware, which must see every failure.
         """
         try:
             problem = prepare_arguments(self.handler, self.context)
-        except (ValueLostError, OSError) as error:
+        except (ValueLostError, OSError) as error:  # A large argument could not be loaded.
             outcome: AttemptOutcome | None = _outcome_from_exception(error, self.context)
-        else:
+        else:  # `problem` is a `TaskError`, a `Suspend` that holds the task, or None.
             outcome = _fail(problem, self.context) if isinstance(problem, TaskError) else problem
         if isinstance(outcome, Failed):
-            self.failure = outcome  # It is raised later, inside the middleware, which must see every failure.
+            self.failure = outcome
             return None
         return outcome
 
@@ -215,11 +216,11 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
         raise  # The coroutine is being closed, so nothing awaits an outcome.
     # Also catch cancellation and SystemExit, because they are outcomes of the attempt.
     except BaseException as exception:  # noqa: BLE001
-        # An attempt that another handler in this worker has cancelled is requeued, to run alone (`group_size=1`). Two
-        # kinds of attempt fail instead: an offline one, which has no `fence` and cannot be requeued, and one that
-        # already runs alone, and has therefore cancelled itself.
-        if _is_foreign_cancellation(exception, context) and context.fence and context.assignment.group_size != 1:
-            return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
+        if _is_foreign_cancellation(exception, context):
+            can_requeue = bool(context.fence)  # An offline attempt has no fencing token.
+            # With a group size of 1, the attempt runs alone, so only its own code can have cancelled it.
+            if can_requeue and context.assignment.group_size != 1:
+                return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
         return call.conclude_after(exception)
     finally:
         finish_printed_lines(context)
@@ -255,14 +256,16 @@ def _exit_forked_child(exception: BaseException) -> NoReturn:
     `sys.exit()` and `sys.exit(3)` exit silently with 0 and 3. `sys.exit("text")` prints the text, any other exception
     prints its traceback, and both exit with 1.
     """
-    code = exception.code if isinstance(exception, SystemExit) else 1
+    status = 1
     try:
         if not isinstance(exception, SystemExit):
             traceback.print_exception(exception)
-        elif not isinstance(code, int | None):
-            sys.stderr.write(f"{code}\n")
+        elif isinstance(exception.code, int | None):
+            status = exception.code or 0
+        else:
+            sys.stderr.write(f"{exception.code}\n")
     finally:
-        os._exit((code or 0) if isinstance(code, int | None) else 1)
+        os._exit(status)
 
 
 async def _call_async(call: _Call) -> None:
@@ -279,12 +282,12 @@ async def _call_async(call: _Call) -> None:
                 stack.enter_context(_as_context_manager(middleware.function(context), call))
         call.raise_if_failed()  # If `prepare` could not load or convert the arguments, the middleware sees that now.
         try:
-            # A handler also counts as async if it is an `async def` function under a synchronous decorator. That is no
-            # coroutine function, and it may return a plain value instead of the coroutine.
             if inspect.iscoroutinefunction(handler.function):
                 value = await call_interruptibly(context, handler.function, *handler.bind(context.args))
-            elif inspect.isawaitable(value := await _call_wrapper(handler, context)):
-                value = await value
+            else:  # The handler is an `async def` function under a synchronous decorator.
+                value = await _call_wrapper(handler, context)
+                if inspect.isawaitable(value):  # The decorator may return a plain value instead of the coroutine.
+                    value = await value
         except _STOP_ERRORS:
             call.raise_if_timed_out()  # After a timeout, `TimeoutError` replaces whatever the handler has raised.
             raise
@@ -366,7 +369,8 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     instruction = _find_instruction(exception)
     if isinstance(instruction, Snooze):
         return Snoozed(round(instruction.seconds * 1000), sanitize(str(instruction.reason), SNOOZE_REASON_MAX))
-    # The traceback begins at the application's code, below this module and `call_interruptibly`.
+    # Skip this module's frames. Then skip the next frame if it belongs to the module of `call_interruptibly`, unless
+    # it is the last frame. The rest is the application's code.
     trace = skip_own_frames(exception.__traceback__, __file__)
     if trace is not None and trace.tb_frame.f_globals is call_interruptibly.__globals__:
         trace = trace.tb_next or trace
@@ -376,7 +380,7 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     log_failure(context, error, exception)
     if isinstance(instruction, RetryAfter):
         return Failed(error, context.elapsed_ms, "retry", round(instruction.seconds * 1000))
-    is_final = instruction is not None or _is_over_limit(context)
+    is_final = isinstance(instruction, Fail) or _is_over_limit(context)
     return Failed(error, context.elapsed_ms, "fail" if is_final else "")
 
 

@@ -100,10 +100,7 @@ def _describe_members(group: BaseException) -> tuple[RaisedError, ...]:
 def _describe(exception: BaseException, message_chars: int, attributes_bytes: int) -> RaisedError:
     """Return the classes, message, code and attributes of an exception, within the given sizes.
 
-    The classes let another process raise a matching exception. `classes` names the whole hierarchy, and `importable`
-    the classes in it that another process may import for that purpose. `omitted` names the attributes that could not be
-    stored. `namesakes` and `unset` are for a later release of the application: the first lists unrelated classes with
-    the same names, so that it does not take one for a moved class, and the second shows which attributes are new.
+    Another process, which may run a later release of the application, uses the result to raise a matching exception.
     """
     # Of a very deep hierarchy, the most general classes are kept, so that `except` with a base class still matches.
     classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
@@ -118,18 +115,24 @@ def _describe(exception: BaseException, message_chars: int, attributes_bytes: in
         *_summarize(exception, message_chars),
         classes=tuple(sanitize(name_class(cls), CLASS_NAME_MAX) for cls in classes),
         attributes=encode_json(attributes).decode() if attributes else "",
-        omitted=tuple(omitted),
+        omitted=tuple(omitted),  # These attributes could not be stored.
         importable=_select_names(map(name_class, importable)),
+        # Unrelated classes with the same names, which a later release must not mistake for a class that has moved.
         namesakes=_select_names(list_namesakes(importable)),
+        # Attributes that are declared but have no value, which a later release must not mistake for new attributes.
         unset=list_unset(type(exception), {*attributes, *omitted}),
     )
 
 
 def _describe_original(exception: BaseException, message_chars: int, attributes_bytes: int) -> RaisedError:
-    """Like `_describe`, but the error of another task has the classes that it had there, which may be unknown here."""
+    """Describe an exception. If it stands for the error of another task, keep what that task has recorded.
+
+    For example, a workflow's child fails with a `CardError`, a class that this worker cannot import. The exception in
+    the workflow then has a different class, but the result still has the child's type, message and class names.
+    """
     described = _describe(exception, message_chars, attributes_bytes)
     origin = find_origin(exception)
-    if origin is None:
+    if origin is None:  # The exception does not come from another task.
         return described
     original = origin.error
     return replace(
@@ -199,13 +202,16 @@ def skip_own_frames(trace: TracebackType | None, *own_files: str) -> TracebackTy
 def _traceback(exception: BaseException) -> str:
     """Format an exception and its causes. Long messages and deep stacks are shortened before any cause is dropped."""
     text = ""
-    for frames, limit in DETAIL_LEVELS:
+    for max_frames, max_chars in DETAIL_LEVELS:  # Each level has less detail than the previous one.
         try:
-            parts = traceback.format_exception(exception, limit=-frames)
+            parts = traceback.format_exception(exception, limit=-max_frames)  # Keep the innermost frames.
         # Formatting calls user-defined methods.
         except Exception:  # noqa: BLE001
-            parts = traceback.format_tb(exception.__traceback__, limit=-frames)
-        text = "".join([part if len(part) <= limit or _is_frame(part) else f"{part[:limit]}...\n" for part in parts])
+            parts = traceback.format_tb(exception.__traceback__, limit=-max_frames)
+        text = ""
+        for part in parts:
+            is_long_message = len(part) > max_chars and not _is_frame(part)
+            text += f"{part[:max_chars]}...\n" if is_long_message else part
         if len(text) <= TRACEBACK_MAX:
             break
     if len(text) > TRACEBACK_MAX:

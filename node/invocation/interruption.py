@@ -342,28 +342,31 @@ class Interruption:
     def _on_profile_event(self, frame: FrameType, event: str, _argument: object) -> None:
         """Raise `Interrupted` when a protected function returns to the application's code.
 
-        `raise_on_return` installs this profile function, which Python calls at every call and return in the thread. It
-        removes itself at the first return from protected code to the application's code, or when the thread has left
-        the handler. If it raises nothing at that return, the handler is left to a later try to interrupt it.
+        A protected function is one that must not be interrupted, such as Quorate's own code. `raise_on_return` installs
+        this method as the profile function, which Python calls at every call and return in the thread.
         """
         if event != "return" or not _is_protected(frame):
             return
         owner, frames = _find_stack(frame.f_back)
         has_left_handler = owner is None or not frames
-        if has_left_handler or _is_interruptible(frames):
-            sys.setprofile(None)
-            # After `__enter__`, the exception would skip the matching `__exit__`. A finalizer would ignore it.
-            if frame.f_code.co_name not in ("__enter__", "__aenter__", "__del__"):
-                self.raise_in(frame.f_back)
+        if not has_left_handler and not _is_interruptible(frames):
+            return  # The thread is still inside protected code, so wait for a later return.
+        sys.setprofile(None)
+        # After `__enter__`, the exception would skip the matching `__exit__`. A finalizer would ignore it.
+        if frame.f_code.co_name in ("__enter__", "__aenter__", "__del__"):
+            return  # A later try has to interrupt the handler.
+        self.raise_in(frame.f_back)  # This does nothing if the thread has left the handler.
 
 
 def _terminate_awaited_process(frames: Sequence[FrameType]) -> None:
-    """End a thread's wait for a child process, during which no exception can arrive.
+    """Terminate the child process that a thread is waiting for, if any. `frames` is the thread's stack.
 
-    The descendants are terminated too, because those of a shell would keep working and keep its pipes open.
+    `Interrupted` cannot reach the thread during that wait. The child's descendants are terminated too, because the
+    commands of a shell would otherwise keep working and keep its pipes open.
     """
-    waits = (frame.f_locals.get("self") for frame in frames if _module_of(frame) == "subprocess")
-    child = next((each for each in waits if isinstance(each, subprocess.Popen)), None)
+    # A waiting thread is inside a method of `Popen`, such as `wait`, whose `self` is the child.
+    candidates = (frame.f_locals.get("self") for frame in frames if _module_of(frame) == "subprocess")
+    child = next((each for each in candidates if isinstance(each, subprocess.Popen)), None)
     if child is None or not getattr(child, "pid", None) or child.returncode is not None:
         return  # The child may be starting or have exited.
     descendants: list[Any] = query_psutil(lambda psutil: psutil.Process(child.pid).children(recursive=True), [])

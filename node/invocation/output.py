@@ -124,7 +124,8 @@ def _copy_event(level: str, event: Mapping[str, Any]) -> None:
         traceback = fields.pop("exception", "")
         pairs = [f"{name}={value!r}" for name, value in fields.items() if name not in _IMPLIED_FIELDS]
         text = " ".join([str(fields.get("event", "")), *pairs]) + (f"\n{traceback}" if traceback else "")
-        _record_text(context, logging.getLevelNamesMapping().get(level.upper(), logging.ERROR), "context.log", text)
+        level_number = logging.getLevelNamesMapping().get(level.upper(), logging.ERROR)
+        _record_text(context, level_number, source="context.log", text=text)
 
 
 class LineBuffer:
@@ -143,8 +144,9 @@ class LineBuffer:
         `Interrupted` when this call returns to its code.
         """
         # A background thread, such as that of a connection pool, keeps this attempt's context but may work for another
-        # namespace. Its text is not attributable, and has its own key so that it never joins a line of the log.
-        key = (context, context.recorder is not None and context.recorder.is_attributable())
+        # namespace. Its text must stay out of the attempt's log, and is therefore buffered under a separate key.
+        belongs_in_log = context.recorder is not None and context.recorder.is_attributable()
+        key = (context, belongs_in_log)
         *lines, rest = (self.unfinished.pop(key, "") + text).split("\n")
         if len(rest) >= LINE_MAX_CHARS:
             lines.append(rest)
@@ -255,15 +257,18 @@ def copy_printed_lines() -> None:
 def capture_printed_lines(formatter: logging.Formatter) -> None:
     """Replace the standard streams of a worker process, except one that the application has replaced itself."""
     for name in ("stdout", "stderr"):
-        if (stream := getattr(sys, name)) is not None and stream is getattr(sys, f"__{name}__"):
+        stream = getattr(sys, name)
+        original = getattr(sys, f"__{name}__")  # For example, `sys.__stdout__`.
+        if stream is not None and stream is original:
             stream.flush()
-            setattr(sys, name, replacement := TaskStream(stream, name, formatter))
+            replacement = TaskStream(stream, name, formatter)
+            setattr(sys, name, replacement)
             _line_buffers[name] = replacement.lines
             # A forked child would otherwise repeat the parent's unfinished lines.
             register_at_fork(after_in_child=replacement.lines.unfinished.clear)
             register_at_fork(after_in_child=functools.partial(_reset_buffer, replacement))
         # The original stream needs the reset too, because a log handler or the application may still write to it.
-        register_at_fork(after_in_child=functools.partial(_reset_buffer, getattr(sys, f"__{name}__")))
+        register_at_fork(after_in_child=functools.partial(_reset_buffer, original))
 
 
 def _reset_buffer(stream: TextIO | None) -> None:

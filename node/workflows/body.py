@@ -141,11 +141,11 @@ class ChildHandle(_HandleInBody):
         self._converter = converter
 
     def done(self) -> bool:
-        """Return whether the call has ended. The code may act on that, so a retry must know that it has asked."""
+        """Return whether the call has ended."""
         if self._call.has_fired:
-            self._workflow.replay.calls.observe(self._call)
+            self._workflow.replay.calls.observe(self._call)  # A retry must know that the code may depend on this end.
         else:
-            self._workflow.count_poll(self.id)
+            self._workflow.count_poll(self.id)  # This detects `while not handle.done(): pass`.
         return self._call.has_fired
 
     def cancelled(self) -> bool:
@@ -299,9 +299,10 @@ class Body:
             stream.check()
         while self._new_attribute_reads:
             call, missing = self._new_attribute_reads.pop(0)
-            # Only an error that has reached the code counts. If `hasattr`, or `getattr` with a default, has caught it,
-            # the traceback has only the frame that raised it.
-            if missing.__traceback__ is not None and missing.__traceback__.tb_next is not None:
+            # `hasattr`, or `getattr` with a default, catches the `AttributeError` before it reaches the code, which is
+            # harmless. The traceback then has only one frame.
+            has_reached_code = missing.__traceback__ is not None and missing.__traceback__.tb_next is not None
+            if has_reached_code:
                 raise DivergenceError(
                     f"the code reads the attribute `{missing.name}` of the error of {describe_call(call.record)}, "
                     "which was recorded before its class had that attribute; give the attribute a default in the class"
@@ -423,11 +424,12 @@ class Body:
 
     def diverge(self, error: DivergenceError) -> NoReturn:
         """Unwind the function, and hold the workflow because its code does not match its journal."""
-        # A branch may be waiting for an object that the body has not created, such as a global `asyncio.Lock` that an
-        # earlier attempt acquired at once. It then omits recorded calls although the code is unchanged, so the wait is
-        # reported instead of the divergence. With `is_idle=False`, only such waits are described.
-        if self.loop is not None and (deadlock := self.loop.describe_deadlock(is_idle=False)):
-            self._hold_deadlocked(deadlock)
+        # Unchanged code can diverge too. A branch may be stuck at a global `asyncio.Lock` that was free in an earlier
+        # attempt, and so omit its recorded calls. The operator is then told about that wait, which is the real cause.
+        if self.loop is not None:
+            wait_for_global_object = self.loop.describe_deadlock(is_idle=False)
+            if wait_for_global_object:
+                self._hold_deadlocked(wait_for_global_object)
         self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
 
     def check_error(self, error: BaseException) -> None:
@@ -464,12 +466,13 @@ class Body:
         other error is stored with its text, and needs no record.
         """
         assert call.outcome is not None
-        name = str(call.position - 1)  # This is the position of the `Ended` entry.
-        if recorded := self.replay.observations.find("message", name):
-            return error.with_message(msgspec.json.decode(recorded[0].value or b'""', type=str))
+        key = str(call.position - 1)  # The text is recorded under the journal position of the call's `Ended` entry.
+        if recorded := self.replay.observations.find("message", key):
+            first_wording = msgspec.json.decode(recorded[0].value or b'""', type=str)
+            return error.with_message(first_wording)
         if error.coded is not None:
             wording = msgspec.json.encode(error.text)
-            self.replay.observations.record(Observed("message", name, wording, namespace=call.outcome.namespace))
+            self.replay.observations.record(Observed("message", key, wording, namespace=call.outcome.namespace))
         return error
 
     def _note_new_attribute(self, call: Call, missing: AttributeError) -> None:
@@ -494,26 +497,27 @@ class Body:
 
     def _check_cancellation(self) -> None:
         """Raise the workflow's cancellation once. In an async body, only the main branch receives it."""
-        is_due = self.replay.cancellation.has_fired and not self.has_seen_cancellation
-        if is_due and (self.loop is None or asyncio.current_task() is self.main):
+        if not self.replay.cancellation.has_fired or self.has_seen_cancellation:
+            return
+        if self.loop is None or asyncio.current_task() is self.main:
             self.has_seen_cancellation = True
             raise Cancelled if self.loop is None else asyncio.CancelledError
 
     def restart(self, arguments: bytes) -> NoReturn:
         """Raise `RestartRequested`, or raise the cancellation instead if one has been pending since an earlier run.
 
-        A restart carries a pending cancellation over to the new journal, where it is delivered only at a wait. A
-        function that always restarts without waiting would never see it, so this method waits for it and raises it. A
-        run that has read a signal may still restart, because more signals that were sent before the cancellation may be
-        waiting. That is allowed only up to `MAX_CANCELLED_RESTARTS` times.
+        A restart carries a pending cancellation over to the new journal, where the function receives it only at a wait.
+        A function that always restarts without waiting could therefore never be cancelled.
         """
-        request = self.replay.early_cancellation
+        cancellation = self.replay.early_cancellation
         has_read_signals = bool(self.replay.messages.read_counts)
-        if request is not None and (not has_read_signals or request.restarts >= MAX_CANCELLED_RESTARTS):
-            # This delivers the postponed cancellation. The next line raises it, unless the function has already
-            # received it, in which case the restart goes ahead.
-            self.block(self.replay.cancellation, is_shielded=True)
-            self._check_cancellation()
+        if cancellation is None:
+            raise RestartRequested(arguments)
+        # A run that has read a signal may restart again, to read the other signals that preceded the cancellation.
+        if has_read_signals and cancellation.restarts < MAX_CANCELLED_RESTARTS:
+            raise RestartRequested(arguments)
+        self.block(self.replay.cancellation, is_shielded=True)  # This delivers the cancellation without raising it.
+        self._check_cancellation()  # This raises it, unless the function has already received it.
         raise RestartRequested(arguments)
 
     async def until(self, trigger: Trigger) -> None:
@@ -543,7 +547,8 @@ class Body:
     def timeout(self, timeout: Duration | None, problem: str) -> Iterator[Callable[[Trigger], None]]:
         """Yield a function that waits for a trigger, and raises `TimeoutError` with `problem` if the time is over.
 
-        All its calls share one timer. That starts only when one of them blocks, so an available value adds no entry.
+        All waits share one timer. The timer starts only when a wait has to block, so reading a value that is already
+        available adds nothing to the journal.
         """
         seconds = math.inf if timeout is None else _to_seconds(timeout)
         due_ms = None if seconds == math.inf else self.replay.timers.now_ms + math.ceil(seconds * 1000)
@@ -551,13 +556,13 @@ class Body:
 
         def wait(trigger: Trigger) -> None:
             nonlocal timer
-            # The first call that really has to block starts the timer, unless there is no time limit or none is left.
-            if timer is None and not trigger.has_fired and due_ms is not None and due_ms > self.replay.timers.now_ms:
-                timer = self._start_timer(due_ms)
-            if timer is not None:
-                self.block(trigger, timer)
-            elif due_ms is None:  # With a limit but no timer, the trigger has fired or the time is already over.
+            if due_ms is None:  # There is no time limit.
                 self.block(trigger)
+            elif timer is not None:  # An earlier wait has started the timer.
+                self.block(trigger, timer)
+            elif not trigger.has_fired and due_ms > self.replay.timers.now_ms:  # This is the first wait that blocks.
+                timer = self._start_timer(due_ms)
+                self.block(trigger, timer)
             if not trigger.has_fired:
                 self.count_poll(problem)  # A loop with a timeout of 0 never blocks.
                 raise TimeoutError(f"{problem} within {seconds:g} s")
@@ -616,7 +621,7 @@ class Body:
         normalized = normalize_request(request)
         args = normalized.get("args") or {}
         arguments = self._identify_arguments(args, converter)
-        # These are the tasks whose failure would fail this one, so that reading its outcome also shows theirs.
+        # A failed dependency fails this call too, so code that reads this call's error has handled both failures.
         dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
         # The arguments and context variables are copied now, because the body may change them before the call starts.
         if step is None:
@@ -633,9 +638,11 @@ class Body:
             call.dependencies = dependencies
             call.is_read = compensates  # The saga reads the outcome.
             call.handles_error = handles_error
-            # If a detached task is a duplicate, no task gets its ID, so signals go to its key if it has one.
             if kind == "detached":
-                return ExternalHandle(self, call.id, ExternalPayload(_find_address(request) or call.id))
+                # If a task with the same key already exists, the cluster creates no task with `call.id`. The handle
+                # therefore sends its signals to the key, if the request has one.
+                target = _find_address(request) or call.id
+                return ExternalHandle(self, call.id, ExternalPayload(target))
             return ChildHandle(self, call, converter)
 
         return start
@@ -655,12 +662,7 @@ class Body:
     def _request(
         self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
     ) -> Call:
-        """Request a call, and register it with the open sagas and the running branch.
-
-        A saga has two lists. `block` has every call, so that a retry which runs the saga again can discard them.
-        `started` has only what the saga cancels if it fails, which excludes detached tasks and compensations. The
-        branch tracks the call because an ending must not cancel the calls of a cleanup.
-        """
+        """Request a call, and register it with the open sagas and the running branch."""
         self.check_active()
         # An ending does not cancel a branch in the middle of its cleanup. Once the cleanup is over, the branch gets its
         # `CancelledError` here instead of starting new work. A compensation is still allowed.
@@ -672,14 +674,14 @@ class Body:
             self.execution.unwind(describe_runtime_error(error))
         call.origin = None if self.branch is None else self.branch.origin
         for saga in SAGAS.get():
-            saga.block.add(call)
-        if kind == "detached":
+            saga.block.add(call)  # A retry that runs the saga again discards these calls.
+        if kind == "detached":  # Neither a saga nor a branch cancels a detached task.
             return call
-        if not compensates:  # An enclosing saga that fails must not cancel a compensation.
+        if not compensates:  # A saga that fails cancels the calls in `started`, but must not cancel a compensation.
             for saga in SAGAS.get():
                 saga.started.append(call)
         if self.branch is not None:
-            self.branch.add(call)
+            self.branch.add(call)  # If the call is part of the branch's cleanup, an ending must not cancel it.
         return call
 
     def _note_handled_error(self) -> bool:
@@ -773,11 +775,11 @@ class Body:
     def check_awaited(self) -> None:
         """Raise `TypeError` if the function has discarded a call without `await`, of which Python would only warn.
 
-        Python finalizes a discarded coroutine at once, which sets `_unawaited_call`. If that has not happened by now,
-        the function has kept the latest coroutine, as in `call = f(); ...; await call`, so it is no longer watched.
+        Python frees a discarded coroutine at once, and `on_unawaited` then describes its call in `_unawaited_call`.
         """
         call = self._unawaited_call
         self._unawaited_call = ""
+        # Stop watching the latest coroutine. If it still exists, the code has kept it on purpose to await it later.
         self._last_coroutine = None
         if call:
             advice = "an `async def` workflow, or `quorate.sleep` to sleep" if self.loop is None else "`await`"
@@ -830,20 +832,24 @@ class Body:
     ) -> ExternalHandle:
         self.require_sync("`f.signal_with_start(...)`", "`await f.asignal_with_start(...)`")
         recipient = self._describe_start(request)
-        return self.open_handle(self.send_signal(recipient, signal, value, ""))
+        return self.open_handle(self.send_signal(recipient, signal, value, key=""))
 
     async def signal_with_start_async(
         self, request: Mapping[str, Any], signal: SignalDefinition | str, value: Any
     ) -> ExternalHandle:
         recipient = self._describe_start(request)
-        return self.open_handle(await self.send_signal(recipient, signal, value, ""))
+        return self.open_handle(await self.send_signal(recipient, signal, value, key=""))
 
     def _describe_start(self, request: Mapping[str, Any]) -> ExternalPayload:
         address = _find_address({"namespace": self.execution.context.namespace, **request})
         return ExternalPayload(address, start=ChildPayload(copy.deepcopy(request), isolate_variables()))
 
     def _call_external(self, kind: CallKind, name: str, arguments: CallArguments, payload: ExternalPayload) -> Any:
-        """Make a `find` or `send` call. Return its result or, in an async body, a coroutine."""
+        """Look up another workflow (`kind` is "find") or signal it ("send"), as a call that the journal records.
+
+        A synchronous body blocks and gets the result. An async body gets a coroutine, which requests the call when it
+        is awaited. `name` is the name of the handler to look up, or of the signal to send.
+        """
         self.check_active()
         self.check_awaited()
         line = find_source_line()
@@ -857,7 +863,8 @@ class Body:
 
         if self.loop is None:
             return self._start_and_block(start)
-        return self._create_coroutine("signal" if kind == "send" else "afind", start)
+        method_name = "signal" if kind == "send" else "afind"  # The error for a missing `await` names this method.
+        return self._create_coroutine(method_name, start)
 
     # --- Signals and races ---
 
@@ -979,6 +986,7 @@ class Body:
             yield item
 
     def _start_race(self, items: Iterable[Any]) -> Race:
+        """Return a `Race` that reports the items of `quorate.as_completed` in the order in which they complete."""
         race = Race(self.replay, self._has_unread, self._find_signal)
         for item in items:
             if isinstance(item, ChildHandle):
@@ -987,7 +995,7 @@ class Body:
                 race.add_call(item, item._handle._call)
             elif asyncio.isfuture(item):
                 race.add_future(item)
-            # This module cannot import `Signal`. Apart from the handles, only a signal has this attribute.
+            # This module cannot import `Signal`. Only signals and handles (`HasOutput`) have a `_workflow` attribute.
             elif not isinstance(item, HasOutput) and hasattr(item, "_workflow"):
                 race.add_signal(item)
             else:

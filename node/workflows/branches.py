@@ -205,9 +205,9 @@ class Branch(asyncio.Task[Any]):
         caller._passed_stop_to.append(self)
         if caller._is_cancelled_by_application:
             self.cancel_spared()
-        # A guarded branch ignores the request, because the ending stops it directly. On the result False, asyncio
-        # delays the cancellation of a branch that awaits this one until this one has ended.
-        return self not in self._branches.guarded and super().cancel(msg)
+        if self in self._branches.guarded:  # The ending stops this branch directly.
+            return False  # asyncio then delays the cancellation of an awaiting branch until this branch has ended.
+        return super().cancel(msg)
 
     def add_done_callback(self, fn: Any, /, **options: Any) -> None:
         """Register a callback. That of a `TaskGroup` is the only sign that the branch has joined a group."""
@@ -216,12 +216,15 @@ class Branch(asyncio.Task[Any]):
         super().add_done_callback(fn, **options)
 
     def uncancel(self) -> int:
-        """Withdraw a cancellation request, unless it is the last one and a stop is due."""
-        # `asyncio.timeout` calls this when its cancellation has been handled. Keeping the request makes it raise
-        # `CancelledError` instead of `TimeoutError`, which delivers the stop that has waited for that cleanup.
-        # `cancelling()` also counts the cancellations of earlier cleanups, so one more than those is the last request.
-        if self.is_stop_due and self.cancelling() == self._handled_cancellations + 1:
-            return self.cancelling()
+        """Withdraw a cancellation request, unless it is the only unhandled one and an ending waits to stop the branch.
+
+        `asyncio.timeout` calls this after the cleanup of its block. If the request remains, the block raises
+        `CancelledError` instead of `TimeoutError`, and that error stops the branch for the ending.
+        """
+        if self.is_stop_due:
+            unhandled_cancellations = self.cancelling() - self._handled_cancellations
+            if unhandled_cancellations == 1:
+                return self.cancelling()
         return super().uncancel()
 
 
@@ -309,9 +312,9 @@ class Branches:
         return ending.ended
 
     def advance(self, *, is_idle: bool) -> bool:
-        """Let one ending act if no callback is ready, as `is_idle` says. Return whether one has acted.
+        """Let one ending stop its branches or complete, and return whether an ending has done so.
 
-        The loop calls this before each callback.
+        The loop calls this before each callback. Endings normally wait for `is_idle`, when no callback is ready.
         """
         if not self._endings:
             return False
@@ -321,8 +324,9 @@ class Branches:
             return False
         self._busy_callbacks = 0
         self.guarded.clear()  # asyncio has passed on the previous cancellations by now.
-        if any(self._advance_ending(ending) for ending in tuple(self._endings)):
-            return True
+        for ending in tuple(self._endings):
+            if self._advance_ending(ending):
+                return True
         if not is_idle or _can_wake(self.replay):
             return False
         # The remaining branches are all in cleanups, no callback is ready, and no journal entry can wake them. They are
@@ -331,7 +335,7 @@ class Branches:
         innermost = min(self._endings, key=lambda ending: len(ending.list_branches()))
         innermost.deadlocks += 1
         branches = innermost.list_branches()
-        self._stop(branches, branches)
+        self._stop(targets=branches, guarded=branches)
         return True
 
     def _advance_ending(self, ending: _Ending) -> bool:
@@ -351,23 +355,25 @@ class Branches:
         for call in ending.calls:
             if call.record.kind in ("task", "step") and not call.record.compensates and call not in protected:
                 self.replay.calls.cancel(call)
-        branches = [branch for branch in branches if branch not in protected]
-        for branch in branches:
+        unprotected = [branch for branch in branches if branch not in protected]
+        for branch in unprotected:
             branch.is_stop_due = True
-        targets = [branch for branch in branches if not branch.is_cleaning_up]
-        self._stop(targets, branches, spares_children=ending.spares_children)
-        ending.calls = ()  # Only the first round cancels calls and spares children.
+        targets = [branch for branch in unprotected if not branch.is_cleaning_up]
+        self._stop(targets, guarded=unprotected, spares_children=ending.spares_children)
+        ending.calls = ()  # An ending cancels calls and spares children only the first time that it advances.
         ending.spares_children = False
         return bool(targets)
 
     def _stop(self, targets: list[Branch], guarded: list[Branch], *, spares_children: bool = False) -> None:
-        """Cancel the `targets`, and protect the `guarded` branches from the copies that asyncio passes on."""
+        """Cancel the `targets` for an ending. With `spares_children`, the child tasks that they await keep running.
+
+        asyncio passes each cancellation on to the branches that the target awaits. The `guarded` branches ignore that.
+        """
         if not targets:
             return
         self.guarded.update(guarded)
-        # If the owner of a `TaskGroup` is cleaning up, it will leave the group with an exception, which would cancel
-        # the members and their children. The children of these members are therefore not spared. The members are found
-        # before the loop below, after which every stopped owner would count as cleaning up.
+        # A `TaskGroup` whose owner is already cleaning up would cancel its members and their child tasks anyway, so
+        # those tasks are not spared. This is checked first, because `stop` makes an owner count as cleaning up.
         unspared = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
         for branch in targets:
             self.stopping = branch
@@ -393,8 +399,10 @@ def _is_kept_by_asyncio(error: BaseException | None) -> bool:
     catcher = error.__traceback__.tb_frame  # A traceback starts at the frame that has caught the exception.
     if not _is_in_asyncio(catcher):
         return False
-    # Either the code is handling the error that has replaced it, or the frame that has caught it is still running.
-    return sys.exception() is not None or any(frame is catcher for frame, _ in traceback.walk_stack(sys._getframe()))
+    if sys.exception() is not None:  # The branch is handling the error that asyncio has raised instead.
+        return True
+    # asyncio may still raise the cancellation again as long as the frame that has caught it is running.
+    return any(frame is catcher for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
 def _is_handling_cancellation() -> bool:

@@ -162,12 +162,12 @@ def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry],
     context.workflow = body = _DryBody(handler, execution, run)
     if reads_ahead:
         driver.on_blocked = body.read_ahead
-    unconverted = context.args
+    original_args = context.args
     with switch_loop(None):  # The caller may be a coroutine.
         execution.run()
     if isinstance(run.outcome, Failed) and run.outcome.error.type == "KeyboardInterrupt":
         raise KeyboardInterrupt  # The attempt has turned the user's Ctrl-C into an outcome.
-    run.has_accepted_arguments = context.args is not unconverted  # A successful conversion replaces them.
+    run.has_accepted_arguments = context.args is not original_args  # A successful conversion replaces `context.args`.
     run.published = {name: each.value for name, each in replay.publications.pending.items()}
     _note_new_decisions(run, replay)
     if reads_ahead and not isinstance(run.outcome, Succeeded | Failed):  # An ended function reads no more signals.
@@ -190,16 +190,17 @@ def _note_new_decisions(run: DryRun, replay: Replay) -> None:
 def check_arguments(handler: Handler, context: Context) -> str:
     """Return why a handler would not accept the arguments of a task that has not started, or "" if it would."""
     values = RecordedValues(Replay(context.task), context.open_values())
-    # A workflow converts its arguments through its journal, which is empty here. None selects the plain conversion.
-    read = functools.partial(values.read_argument, handler.converter) if handler.is_workflow else None
+    # A workflow converts its arguments through its journal, which is empty here. A task uses the default conversion.
+    read_argument = functools.partial(values.read_argument, handler.converter) if handler.is_workflow else None
     try:
-        problem = prepare_arguments(handler, context, read)
+        problem = prepare_arguments(handler, context, read_argument)
     except ValueLostError as error:
         return str(error)
     if problem is None:
         return ""
-    # A `Suspend` means that the task would be held, and an error that it would fail.
-    return problem.reason if isinstance(problem, Suspend) else problem.message
+    if isinstance(problem, Suspend):  # The task would be held instead of failing.
+        return problem.reason
+    return problem.message
 
 
 def check_known_arguments(handler: Handler, context: Context) -> str:

@@ -64,12 +64,13 @@ class ChildSubmitter:
         if not self._replay.calls.queued_children or (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None
         self.delayed_until_ms = None
-        vacancies = MAX_UNFINISHED_CHILDREN - len(self._replay.recorded.unfinished_children)
+        unfinished_count = len(self._replay.recorded.unfinished_children)
+        max_calls = max(0, min(room, self._batch_size))
         calls = []
-        for call in itertools.islice(self._replay.calls.queued_children, max(0, min(room, self._batch_size))):
+        for call in itertools.islice(self._replay.calls.queued_children, max_calls):
             if not call.is_cancelled:  # A cancelled child is recorded as ended, and never submitted.
-                vacancies -= 1
-            if vacancies < 0:
+                unfinished_count += 1
+            if unfinished_count > MAX_UNFINISHED_CHILDREN:
                 break
             calls.append(call)
         if not calls:

@@ -52,17 +52,17 @@ def find_variables(step: Callable[..., Any], workflow: Callable[..., Any]) -> li
         scopes.append(workflow.__code__)
     functions = [step]
     variables = []
-    for function in functions:  # The list gains the body's local functions that the step can call.
+    for function in functions:  # The loop also visits the functions that it appends.
         code = function.__code__
-        owned = {name for scope in scopes for name in _find_captured(scope, code, scope.co_cellvars)}
+        captured_from_body = {name for scope in scopes for name in _find_captured(scope, code, scope.co_cellvars)}
         for variable in map(Variable, code.co_freevars, function.__closure__ or ()):
-            if variable.name not in owned:
+            if variable.name not in captured_from_body:
                 continue
             if variable.name in _find_assigned(code):
                 variables.append(variable)
             value = variable.read()
             if type(value) is FunctionType and value not in functions:
-                functions.append(value)
+                functions.append(value)  # The step can call this function, which may assign further variables.
     return variables
 
 

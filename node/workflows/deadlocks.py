@@ -93,13 +93,15 @@ class WaitWatch:
 
     def describe_idle(self, branches: Iterable[asyncio.Task[Any]]) -> str:
         """Describe the waits of a body that has nothing else to wait for. The newest branches come first."""
-        places: dict[str, None] = {}
+        waits = []
         for branch in reversed(list(branches)):
-            waiter = getattr(branch, "_fut_waiter", None)
+            awaited_future = getattr(branch, "_fut_waiter", None)
             line = describe_innermost(reversed(list(_walk_awaits(branch.get_coro()))))
-            subject = None if waiter is None else self._subjects.get(waiter)
-            places[subject or _locate("an asyncio future or task", line)] = None
-        return f"the body waits for {' and for '.join(list(places)[:PLACES_MAX])}, which no journal entry can end"
+            # The future has a description if a primitive, such as a semaphore, has created it.
+            description = None if awaited_future is None else self._subjects.get(awaited_future)
+            waits.append(description or _locate("an asyncio future or task", line))
+        distinct_waits = list(dict.fromkeys(waits))
+        return f"the body waits for {' and for '.join(distinct_waits[:PLACES_MAX])}, which no journal entry can end"
 
 
 def describe_rejected_wait(error: BaseException) -> str:

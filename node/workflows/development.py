@@ -45,10 +45,13 @@ def _has_changed(argument: Argument, before: bytes | None) -> bool:
 
     `before` is None if the argument could not be encoded then. No change can be detected in that case.
     """
-    if before in (None, _encode(argument)):
+    after = _encode(argument)
+    if before is None or before == after:
         return False
-    try:  # An encoder that encrypts gives another text for the same value.
-        return not is_same_value(argument.codec.decode(decode_exact(before or b"")), argument.value)
+    # An encoder that encrypts gives a different text for the same value, so the values themselves are compared.
+    try:
+        value_before = argument.codec.decode(decode_exact(before))
+        return not is_same_value(value_before, argument.value)
     except ConversionError:
         return True  # The encodings differ, and nothing shows that the values are equal.
 

@@ -258,20 +258,21 @@ class Driver:
         if self.steps.running:
             is_cancelling = self._replay.cancellation.has_fired and self.steps.is_cancelled_step_running
             return Blocker.CANCELLED_STEPS if is_cancelling else None
-        # An old attempt hands over to free its worker. It must have written something first, or a workflow whose replay
-        # alone takes that long would hand over forever. An attempt also hands over if it has withdrawn a step that got
-        # no thread, because the next attempt may find one on another peer.
-        is_old = self.journal.writes > 0 and self._context.elapsed_ms > HANDOVER_AFTER_MS
-        return Blocker.HANDOVER if is_old or self.steps.has_withdrawn_step else None
+        # A long attempt hands over to free its worker. It must have written something first, or a workflow whose replay
+        # alone takes that long would hand over forever.
+        if self.journal.writes > 0 and self._context.elapsed_ms > HANDOVER_AFTER_MS:
+            return Blocker.HANDOVER
+        # A step is withdrawn if it gets no thread in this worker. The next attempt may find a thread on another peer.
+        return Blocker.HANDOVER if self.steps.has_withdrawn_step else None
 
     def _start_call(self) -> Action | None:
-        """Start the oldest external call if it need not wait, and otherwise the queued steps.
-
-        `must_wait` holds back a call that may be a reaction to the cancellation of a step which is still running.
-        """
+        """Start the oldest external call if it need not wait, and otherwise the queued steps."""
         external = self._calls.queued_external
-        if external and not self.steps.must_wait([external[0]]) and (action := self.external.start()):
-            return action
+        # A call that undoes a cancelled step, such as a rollback, must wait until that step has stopped running.
+        if external and not self.steps.must_wait([external[0]]):
+            action = self.external.start()
+            if action:
+                return action
         return self.steps.start() if self._calls.queued_steps else None
 
     # --- What must be written ---
@@ -280,8 +281,7 @@ class Driver:
         """Return whether the attempt must write now.
 
         Buffered records and changes of the status normally wait, and travel with a later write or with the suspension.
-        A step may run for a long time, however, so what clients or the cluster need must be written before or during
-        it.
+        A step may run for a long time, however, so a change that clients or the cluster need cannot wait for its end.
         """
         is_full = blocker is Blocker.JOURNAL_FULL
         has_steps = bool(self._calls.queued_steps or self.steps.running)
@@ -290,7 +290,7 @@ class Driver:
         if self._replay.publications.pending and (self.steps.running or will_start_step):
             return True
         if will_start_step and not self.journal.has_reported_reads:
-            return True  # If the workflow ended during the step, its signal would count as unread.
+            return True  # If the workflow ended during the step, the signals that it has read would count as unread.
         if has_steps and not is_full and self._list_awaited() != self.journal.page.awaited:
             return True  # The cluster would list the wrong awaited signals for as long as a step runs.
         if (has_steps or is_full) and self._write_buffer.has_replies:
@@ -314,15 +314,15 @@ class Driver:
         """Submit the remaining children and write the remaining records. Return `Proceed` when that is done.
 
         The driver calls this again after each write. `final_records` is empty if the function has returned or
-        restarted. Two things can still overturn such an ending, and each makes this method return `Proceed` early:
+        restarted. Two events can still overturn a return or a restart, and each makes this method return early:
 
         - The cluster has rejected a child. This sets `missing_child`, and the caller fails the workflow.
-        - A cancellation has arrived while children were waiting for capacity. This drops them and sets
+        - A cancellation has arrived while children were waiting for capacity. This drops those children and sets
           `has_dropped_children`. If the function has returned, the caller then cancels the workflow.
         """
         self._replay.finish("")  # Skip the entries that have arrived since the function ended.
         # Children that wait for capacity would otherwise hide a cancellation, and the total timeout, indefinitely.
-        if self._calls.queued_children and self.children.is_waiting and self._replay.has_cancellation_from(0):
+        if self._calls.queued_children and self.children.is_waiting and self._replay.has_cancellation_from(position=0):
             self.has_dropped_children |= self._calls.drop_attached_children()
         if self.has_dropped_children and self._has_result:
             return Proceed()  # The workflow cannot succeed without them, so the caller accepts the cancellation.
@@ -339,10 +339,8 @@ class Driver:
     def _write_final_records(self, final_records: Sequence[Record]) -> Action:
         """Return the next write for a function that has ended, or `Proceed` if no separate write is needed.
 
-        The buffer is written first, which may take several calls of this method, and `final_records` go with the last
-        write. If the function has returned, the cluster can instead commit the remaining records together with the
-        result, which saves a commit. They are then put into `final_write`. That is possible only for observations,
-        skipped signals, replies and the cancellations of timers.
+        The buffer may need several writes, and `final_records` go with the last write. If the function has returned,
+        the last records may instead be left in `final_write`, which the cluster commits together with the result.
         """
         buffered = self._write_buffer.records  # This is the buffer itself, so it reflects `drop_call_records` below.
         needed_room = sum([not isinstance(record, Observed) for record in buffered])  # `Observed` needs no room.
@@ -357,10 +355,10 @@ class Driver:
         # `write` leaves them out, and `_finish` calls this method again.
         self._has_sent_final_records = self.journal.can_write_all
         # `FinalWrite` accepts only these types. The cancellation of a running child is urgent, and gets its own write.
-        carried = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
-        can_carry_all = len(carried) == len(buffered) and not any(map(self._is_urgent, carried))
-        if self._has_result and self._has_sent_final_records and can_carry_all:
-            self.final_write = FinalWrite(self.journal.report(len(buffered)), tuple(carried))
+        accepted = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
+        can_go_with_result = len(accepted) == len(buffered) and not any(map(self._is_urgent, accepted))
+        if self._has_result and self._has_sent_final_records and can_go_with_result:
+            self.final_write = FinalWrite(self.journal.report(len(buffered)), tuple(accepted))
             return Proceed()
         return self.journal.write(final_records)
 

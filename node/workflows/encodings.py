@@ -60,14 +60,15 @@ class _Encoding:
         recorded = self.decode(codec)
         if recorded is _UNDECODABLE or not is_same_value(recorded, current.decode(codec)):
             return False
-        # If encoding the recorded value gives the recorded text again, the encoder is deterministic. The two texts then
-        # differ because of something that `==` ignores, so the values are not the same. If it gives yet another text,
-        # as an encoder that encrypts does, different texts prove nothing, and the equal values decide.
+        # The values are equal, but their texts differ. That is expected if the encoder gives a new text every time, as
+        # one that encrypts does. If the encoder is deterministic, the values differ in something that `==` ignores.
         try:
             with restoring():
-                return encode_json(convert_named("", codec.encode, recorded, True)) != self.text
+                encoded_again = encode_json(convert_named("", codec.encode, recorded, True))
         except ConversionError:
             return False
+        is_encoder_deterministic = encoded_again == self.text
+        return not is_encoder_deterministic
 
 
 class RecordedEncodings:

@@ -223,7 +223,7 @@ class Execution:
                 self.replay_ms = self.context.elapsed_ms  # The replay has caught up with the earlier attempts.
             self._handle_events()
             action = self.driver.next_action()
-            self._has_body_run = isinstance(action, Proceed)
+            self._has_body_run = isinstance(action, Proceed)  # The body then runs before the next call of `work`.
             if isinstance(action, Proceed):
                 return None
             if isinstance(action, Wait):

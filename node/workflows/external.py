@@ -79,7 +79,7 @@ class ExternalCaller:
         queued = self._replay.calls.queued_children
         if parse_address(target) is None:
             return any(child.id == target for child in queued)
-        # The target is a key, which only a detached task can have.
+        # The target is a key, which only a detached task can have. Any that was requested before this call may have it.
         return any(child.record.kind == "detached" and child.number < call.number for child in queued)
 
     def on_staged(self, staged: ExternalStaged) -> None:

@@ -213,14 +213,17 @@ class JournalClient:
 
     def _follow(self, request: Request) -> Action:
         """Return what a request needs next: to be sent, or to wait for its response or its next try."""
-        # A request is sent once even if the attempt must stop, because it may carry the outcome of a step.
+        # `send_at_ms` is None while the response is outstanding. A request that was never sent is sent even if the
+        # attempt must stop, because it may carry the outcome of a step.
         was_sent = request.is_resend or request.send_at_ms is None
         if was_sent and (reason := self._context.find_stop_reason()):
             return EndAttempt(Returned(reason))
-        if request.send_at_ms is None:  # The response is outstanding.
+        if request.send_at_ms is None:
             return Wait()
-        if request.is_resend and (left_ms := request.send_at_ms - self._context.elapsed_ms) > 0:
-            return Wait(left_ms / 1000)
+        if request.is_resend:
+            delay_ms = request.send_at_ms - self._context.elapsed_ms
+            if delay_ms > 0:
+                return Wait(delay_ms / 1000)
         request.send_at_ms = None
         return Send(request.message)
 
@@ -273,7 +276,8 @@ class JournalClient:
         if not isinstance(message, AppendJournal) or message.wanted_signal:
             return  # The request has only fetched entries.
         self._write_buffer.on_written(request.buffered_count)
-        self.must_flush &= bool(self._write_buffer.records)  # A flush may need several writes.
+        if not self._write_buffer.records:  # A flush may need several writes, and ends when the buffer is empty.
+            self.must_flush = False
         self._replay.publications.on_committed({name: each.moment for name, each in message.status.published.items()})
         self.reported = message.status
         self.written_at_ms = self._context.elapsed_ms
@@ -296,6 +300,6 @@ def _count_batch(records: Sequence[Record]) -> int:
     size_bytes = 0
     for count, record in enumerate(records):
         size_bytes += len(msgspec.msgpack.encode(record))
-        if count == BATCH_RECORDS or (count and size_bytes > BATCH_BYTES):
+        if count == BATCH_RECORDS or (size_bytes > BATCH_BYTES and count > 0):
             return count
     return len(records)

@@ -295,8 +295,12 @@ def reject_step() -> None:
 
 
 def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
-    """Replace `set` in `asyncio.tasks`, so that `as_completed` starts the coroutines of a body in the given order."""
-    # The only other caller that passes items is `wait`. It needs a real set, and its items have stable hashes.
+    """Return a list if `asyncio.as_completed` is the caller in a workflow, and otherwise a set.
+
+    This function replaces the name `set` in `asyncio.tasks`. With a list, `as_completed` starts its coroutines in the
+    given order, which is the same in every replay.
+    """
+    # Only `as_completed` and `wait` pass items. `wait` needs a real set, and its futures have stable hashes.
     if items and isinstance(asyncio._get_running_loop(), WorkflowLoop) and sys._getframe(1).f_code.co_name != "wait":
         return list(items)
     return set(items)
@@ -305,7 +309,10 @@ def _create_set(items: Iterable[Any] = ()) -> Collection[Any]:
 def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_EVENTS) -> None:
     """Raise an error if a body causes an audit event for I/O. Log handlers and imports may still perform I/O."""
     # `io_events` is a parameter because Python clears this module's globals at exit, while the hook is still installed.
-    if event not in io_events or (context := current_or_none()) is None or context.workflow is None:
+    if event not in io_events:
+        return
+    context = current_or_none()
+    if context is None or context.workflow is None:
         return
     modules = {find_package(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
     if context.workflow.is_in_body and modules.isdisjoint({"logging", "structlog", "importlib"}):

@@ -153,7 +153,8 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
 
     def cancel() -> None:
         """Cancel the main branch once. `main.cancel()` returns False if the branch has already ended."""
-        body.has_seen_cancellation = body.has_seen_cancellation or main.cancel()
+        if not body.has_seen_cancellation:
+            body.has_seen_cancellation = main.cancel()
 
     def deliver_event() -> Generator[Wait, None, None]:
         """Deliver the next event. During each wait, the loop gives up its thread, and may continue on another."""
@@ -195,9 +196,8 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         return value
     finally:
         is_unwinding = execution.outcome is not None  # The attempt is ending before the function has.
-        # `close` runs the `finally` blocks of the remaining branches, which may attempt durable operations.
-        # `Body.check_active` rejects these with `CancelledError` if `has_ended` is set, and otherwise with `Unwind`,
-        # which is what an unwinding needs.
+        # `loop.close` runs the `finally` blocks of the remaining branches. If such a block makes a call, for example to
+        # a step, `has_ended` selects the error: `CancelledError` after the function's end, or `Unwind` in an unwinding.
         body.has_ended = not is_unwinding
         coroutines = list(body.coroutines) if is_unwinding else []
         loop.close(lambda handle: call_interruptibly(context, handle._run, (), {}))
@@ -244,7 +244,7 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     if body.has_seen_cancellation:  # The workflow ends as cancelled, even if its cleanup has returned or failed.
         leaves = [] if exception is None else flatten_group(exception)
         if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
-            log_failure(context, error, exception)
+            log_failure(context, error, exception)  # The cleanup has raised an error other than the cancellation.
         return (yield from _accept_cancellation(body))
     if exception is not None and (restart := find_restart(exception)):
         return (yield from _restart(body, context, restart.arguments))
@@ -303,8 +303,7 @@ def _fail(body: Body, context: Context, error: TaskError, exception: BaseExcepti
     raised = replace(body.describe_failure(exception), error_type=error.type[:TEXT_MAX])
     yield from body.execution.end_function([raised])
     log_failure(context, error, exception)
-    # The cluster never retries a workflow that has raised, with or without the override "fail". Here, the override only
-    # keeps circuit breakers and rollouts from counting the failure. They should count an exception of the function, but
-    # neither a deliberate `Fail` nor a failure without an exception, such as invalid arguments.
-    is_uncounted = exception is None or "Fail" in error.kinds
-    return Failed(error, context.elapsed_ms, "fail" if is_uncounted else "")
+    # Circuit breakers and rollouts should count only unexpected exceptions, and not a deliberate `Fail` or invalid
+    # arguments. The override "fail" exempts a failure from their counts. The workflow is not retried in either case.
+    is_unexpected_exception = exception is not None and "Fail" not in error.kinds
+    return Failed(error, context.elapsed_ms, retry_override="" if is_unexpected_exception else "fail")

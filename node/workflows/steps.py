@@ -115,7 +115,9 @@ class StepScheduler:
     def must_wait(self, calls: Iterable[Call]) -> bool:
         """Return whether one of these calls may react to the cancellation of a step that is still running.
 
-        Such a call, for example a rollback, must not overlap with that step. See `follows`.
+        Such a call, for example a rollback, must not overlap with that step. A call may be a reaction if it was
+        requested after the step (it has a higher `number`), and by a branch that the cancellation can have reached.
+        `follows` decides the second condition from each call's `origin`, which is the branch that requested it.
         """
         if not self._asked_to_stop:
             return False
@@ -170,26 +172,28 @@ class StepScheduler:
     # --- Starting and stopping ---
 
     def start(self) -> Action | None:
-        """Start the queued async steps and the first synchronous one, except those that `must_wait`.
+        """Return the action that starts the queued async steps and the first synchronous step, or None.
 
-        If a write has to come first, return that instead.
+        A step stays queued if it must wait for a cancelled step to stop. If the journal needs a write first, return the
+        action for that write instead.
         """
         requested: Iterable[Call] = self._replay.calls.queued_steps.values()
         if self._asked_to_stop:
             requested = (call for call in requested if not self.must_wait([call]))
-        calls = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
-        for call in calls:
+        candidates = list(itertools.islice(requested, MAX_RUNNING_STEPS - len(self.running)))
+        for call in candidates:
             # This step has already run, but a quota has delayed its side effects, so only their write is repeated.
             if (outcome := call.payload.delayed_outcome) is not None:
                 self._replay.calls.take_step(call)
                 call.payload = call.payload._replace(delayed_outcome=None)
                 self._outcomes.append((call, outcome))
                 return self.record()
-        if self._needs_more_time(calls):
+        if self._needs_more_time(candidates):
             return self._journal.write()  # This restarts the attempt's timeout.
-        self._synchronous = next((call for call in calls if not call.payload.handler.is_async), None)
-        calls = [call for call in calls if call.payload.handler.is_async]
-        self._first_async_steps = self._first_async_steps or tuple(calls)  # Only the first batch is kept.
+        self._synchronous = next((call for call in candidates if not call.payload.handler.is_async), None)
+        calls = [call for call in candidates if call.payload.handler.is_async]
+        if not self._first_async_steps:
+            self._first_async_steps = tuple(calls)
         self.has_withdrawn_step = False
         if self._synchronous is not None:
             calls.append(self._synchronous)
@@ -208,15 +212,16 @@ class StepScheduler:
         unwanted = [
             call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
         ]
-        # The timeout of a whole attempt names no step (`timeout.call` is None), so the replay marks every queued step
-        # with it. Only the step that appears in the timeout's stack trace fails. The others run again.
-        hung = next(filter(_has_hung_attempt, unwanted), None)
+        # If a whole attempt has timed out, the replay marks every queued step with that timeout. Only the step in the
+        # timeout's stack trace is to blame.
+        blamed_step = next(filter(_has_caused_attempt_timeout, unwanted), None)
         for call in unwanted:
-            if call.timeout is not None and call.timeout.call is None and call is not hung:
-                call.timeout = None
+            has_attempt_timed_out = call.timeout is not None and call.timeout.call is None
+            if has_attempt_timed_out and call is not blamed_step:
+                call.timeout = None  # The step runs again, unless it is cancelled.
             if call.is_cancelled or call.timeout is not None:
                 self._replay.calls.take_step(call)
-                # Cancelling a step with earlier tries queues it even while a try runs. That try reports its outcome.
+                # A step that is cancelled during a retry is both queued and running. The retry reports its outcome.
                 if call not in self.running:
                     self._queue_outcome(call, self._describe_stop(call))
         calls = [call for call in self.running if call.is_cancelled and call not in self._asked_to_stop]
@@ -310,9 +315,10 @@ class StepScheduler:
         if rejection.reason not in DELAYING_REJECTIONS:
             self._outcomes.appendleft((call, Failed(to_staging_error(rejection))))
             return
-        # After a quota's delay ("delayed"), the next try only writes the kept outcome. The step must run again instead
-        # if the configuration has changed ("stale_config"), or if it has written a large value, whose file belongs to
-        # this attempt.
+        # If a quota has delayed the side effects, the outcome is kept, so that the next try only has to write it.
+        # The outcome is not kept, and the step runs again, in two cases:
+        # - The reason is "stale_config", which means that the configuration has changed.
+        # - The result, or an argument or signal of a staged task, has a blob. That file belongs to this attempt.
         values = [outcome.result, *map(all_arguments, outcome.staged)]
         values += [task.signal.value for task in outcome.staged if task.signal is not None]
         if rejection.reason == "delayed" and not any(map(find_blobs, values)):
@@ -342,7 +348,7 @@ class StepScheduler:
         return True
 
 
-def _has_hung_attempt(call: Call) -> bool:
+def _has_caused_attempt_timeout(call: Call) -> bool:
     """Return whether a whole attempt has timed out inside this step, as happens if the step holds the GIL."""
     # A `TimedOut` entry that names a call is the step's own timeout. One for the whole attempt names no call.
     if call.timeout is None or call.timeout.call is not None:

@@ -80,14 +80,13 @@ def release_frames(error: BaseException) -> None:
 
 
 def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, event: str, _argument: object) -> Any:
-    """Trace a frame that keeps catching `Unwind`, and raise another one when it begins the next iteration of its loop.
+    """Raise `Unwind` between two iterations of a loop, where the loop's `try` block cannot catch it.
 
-    `call_offset` and `call_line` locate the call that has raised the last one, as a bytecode offset and a line. A line
-    that runs at an earlier offset is the start of the loop, which is outside the `try` block.
+    This is the trace function of a frame that keeps catching `Unwind`. `call_offset` and `call_line` are the bytecode
+    offset and the line of the call in the `try` block. A line that runs at an earlier offset begins the next iteration.
     """
-    # The jump at the end of a `while True` loop may lead straight into the `try` block, so the exception is raised at
-    # that jump already.
-    is_repeating = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
-    if event == "line" and (is_repeating or frame.f_lasti < call_offset):
+    # A `while True` loop may jump from its end straight into the `try` block, so the jump itself is the last chance.
+    is_jumping_back = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
+    if event == "line" and (is_jumping_back or frame.f_lasti < call_offset):
         raise Unwind
     return frame.f_trace

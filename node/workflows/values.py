@@ -83,7 +83,8 @@ class RecordedValues:
         To detect such a change, the first run records the defaults of the omitted parameters.
         """
         positional, keywords = split_arguments(arguments)
-        given = {*keywords, *[name for name, _ in converter.codecs.positional[: len(positional)]]}
+        positional_names = [name for name, _ in converter.codecs.positional[: len(positional)]]
+        given = {*keywords, *positional_names}
         named = converter.codecs.named
         current = {name: data for name, data in converter.defaults.items() if name in named and name not in given}
         if not current:
@@ -112,14 +113,13 @@ class RecordedValues:
         codec = _UNTYPED if converter is None else converter.codecs.result
         if call.record.has_typed_result and isinstance(codec, AnyCodec):
             data = self._store.load(stored)
-            # The handler has lost its return annotation, without which "1.50" would no longer become a `Decimal`. Only
-            # a string or a container with items can hide such a type. A handler without an annotation tags these values
-            # with their types, so a tagged result is from the new code, and is safe.
-            if type(data) in (str, list, dict) and data not in ([], {}) and TAG_BYTES not in encode_json(data):
+            # A deploy has removed the handler's return annotation, so "1.50" would no longer become a `Decimal`.
+            may_need_annotation = type(data) in (str, list, dict) and data not in ([], {})
+            # A result with type tags is safe. It comes from the new code, and the tags replace the annotation.
+            if may_need_annotation and TAG_BYTES not in encode_json(data):
                 raise DivergenceError(f"the code can no longer convert {subject}: its annotation has been removed")
-        # With `was_read`, `_restore` concludes from a missing record of types that the body saw plain JSON, and reports
-        # a divergence if the value now has other types. That conclusion is wrong if the handler already had a typed
-        # result: the record may be missing only because the old code never read the result.
+        # `was_read` makes `_restore` check that a result that the body saw as plain JSON is still plain JSON. A typed
+        # result is exempt, because the old code may never have read it, and would then have recorded no types either.
         was_read = is_replaying and not call.record.has_typed_result
         return self._restore(
             source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
@@ -337,8 +337,9 @@ class RecordedValues:
                 form = convert_named("", codec.encode, value, True)  # `True` allows references in the value.
         except ConversionError as error:
             raise DivergenceError(f"the defaults of the new fields in {subject} cannot be recorded: {error}") from None
-        # For an argument or signal, `_restore` takes the first record as the oldest form. The original data is recorded
-        # first, so that a rollback can return to it. The original data of a result is always tried, and needs none.
+        # If the deploy is rolled back, the old code needs the value without the new fields. For a result, `_restore`
+        # always falls back to the original data. For an argument or signal, it tries only the records, so `source`,
+        # which stands for the original data, must be the first record.
         if source.kind != "result" and not self._find(source):
             self._observations.record(source)
         self._observations.record(self._attach(source, form))

@@ -62,9 +62,11 @@ class AsyncSubmitter:
         request = build_task_request(handler, args, kwargs, self._options)
         core = self._client._core
         if (pipeline := find_pipeline(is_async=True)) is not None:
-            # The pipeline takes two functions through which it uses the core: one runs an operation that may wait, and
-            # the other calls a function that never waits. Both do so directly, because this is the client's event loop.
-            pending = await pipeline.submit_async(core, lambda operation: operation(core), operator.call, request)
+            # The pipeline reaches the client's event loop through `run`, for a coroutine function, and `call`, for a
+            # plain function. This code is already on that loop, so both simply call their argument.
+            pending = await pipeline.submit_async(
+                core, run=lambda operation: operation(core), call=operator.call, request=request
+            )
             return cast("AsyncHandle[Any]", AsyncHandle._for_pipeline(core, pending))
         return (await self._client._submit([request]))[0]
 

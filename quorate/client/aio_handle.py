@@ -75,7 +75,7 @@ class AsyncHandle(HandleBase[R]):
         now = self._core.backend.now
         started_at = now()
         info = ended = await self._wait(timeout_s)
-        if has_blobs(ended.result):
+        if has_blobs(ended.result):  # A large result is only a reference, and must be downloaded in the remaining time.
             left_s = subtract_elapsed(timeout_s, now() - started_at)
             info = await self._call(lambda core, _: load_result(core.transport, ended, left_s))
         return cast(R, task_result(info, self._converter))
@@ -94,10 +94,13 @@ class AsyncHandle(HandleBase[R]):
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         """Return the current details of the task. See `Handle.info`."""
-        if (ended := self._find_details(self._core)) is not None and not self._has_unconfirmed_failure(self._core):
-            return ended
+        cached = self._find_details(self._core)
+        if cached is not None and not self._has_unconfirmed_failure(self._core):
+            return cached
         info = await self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
-        return info if consistency == "stale" else self._refresh_cache(info)
+        if consistency == "stale":
+            return info  # A stale read may be older than the cached outcome, and must not replace it.
+        return self._refresh_cache(info)
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> bool:
         """Cancel the task. See `Handle.cancel`."""
@@ -164,8 +167,7 @@ class AsyncHandle(HandleBase[R]):
 
     async def _wait(self, timeout: float | None) -> TaskInfo:
         """Return the finished task, from the cache, a request of its own or a shared poll."""
-        # A cached failure may be outdated, because any process can retry the task. The test in parentheses skips
-        # the check for a handle that has neither an outcome nor a future of its own yet.
+        # A failure that is cached in `_ended_info` or `_future` may be outdated: any process can retry the task.
         if (self._ended_info or self._future) and self._has_unconfirmed_failure(self._core):
             await self._call(lambda core, _: self._confirm_failure(core, timeout))
         limit = asyncio.timeout(timeout)
@@ -180,7 +182,8 @@ class AsyncHandle(HandleBase[R]):
                 # All callers of this handle share the future, so one caller's cancellation must not cancel it.
                 # `asyncio.wait` ensures that. `asyncio.shield` would too, but in Python 3.14 it leaves its callback on
                 # the future after a timeout, which would keep the client polling.
-                if not (future := self.future()).done():
+                future = self.future()
+                if not future.done():
                     await asyncio.wait([future])
                 return future.result()
         except TimeoutError:

@@ -180,7 +180,8 @@ class HandleBase(HasOutput[R]):
         """
         batch = self._batch
         self._batch = ()
-        # A dead reference gives None, and a pipeline can mix the handles of blocking and async clients.
+        # The type check drops discarded handles, whose weak references return None. It also keeps blocking and async
+        # handles apart, because a pipeline can contain both.
         others = [other for reference in batch if type(other := reference()) is type(self)]
         accepted = [other for other in others if other._pipelined_task is None or other._pipelined_task.submission.id]
         return [self, *accepted]
@@ -212,15 +213,13 @@ class HandleBase(HasOutput[R]):
         self._future_pid = 0
 
     def _refresh_cache(self, info: TaskInfo) -> TaskInfo:
-        """Return `info`, which was just read from the cluster, and let it replace an outdated cached outcome.
-
-        A cached failure is outdated if the task has been retried. A cached success is incomplete if a peer pushed it
-        without its large arguments.
-        """
+        """Return `info`, which was just read from the cluster, and let it replace an outdated cached outcome."""
         if self._has_failure() and info != self._ended_info:
+            # The task has been retried since its failure was cached.
             self._discard_outcome()
             self._ended_info = info if info.has_ended else None
         elif self._ended_info is not None and self._ended_info.args is None and info.has_ended:
+            # The cached outcome is incomplete, because a peer has pushed it without the task's large arguments.
             self._ended_info = info
         return info
 
@@ -229,8 +228,9 @@ class HandleBase(HasOutput[R]):
         limit_s = None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)  # Even `result(0)` needs this read.
         with suppress(NotFoundError):  # A task that has left the history cannot be retried.
             async with core.backend.timeout(limit_s):
-                # `_id` comes first, because the `id` of a transactional handle is that of its submission.
-                self._refresh_cache(await core.transport.call(GET, self._id or self.id))
+                # `id` is only the fallback, because a transactional handle overrides it to return its submission's ID.
+                task_id = self._id or self.id
+                self._refresh_cache(await core.transport.call(GET, task_id))
 
     def _needs_watch(self) -> bool:
         """Return whether to start polling for the result: no poll has started in this process, or the last failed."""

@@ -59,9 +59,9 @@ async def _upload(
             )
         except RequestRejectedError as error:
             # "quota_burst" means that the blob alone is larger than the whole quota, and has another status (413).
-            if error.status != HTTPStatus.TOO_MANY_REQUESTS and error.kind != "quota_burst":
-                raise
-            return error
+            if error.status == HTTPStatus.TOO_MANY_REQUESTS or error.kind == "quota_burst":
+                return error
+            raise
     return None
 
 

@@ -177,7 +177,8 @@ class ClientCore:
         """
         # A single task can share a request with concurrent calls.
         if len(prepared.bodies) == 1 and is_atomic:
-            # `update_with_start` waits for a reply next. A handler may not wait, so it fails before anything is sent.
+            # A request with "update" comes from `update_with_start`, which then waits for the reply. A handler must not
+            # wait for its own cluster, so the guard raises `WaitInHandlerError` before the task is sent.
             if "update" in prepared.tasks[0]:
                 await self.deadlock_guard.check()
             submission = prepared.to_submission()
@@ -190,8 +191,8 @@ class ClientCore:
         if is_atomic and 0 < len(prepared.bodies) <= MAX_BATCH_SIZE:
             body = b'{"tasks":[' + b",".join(prepared.bodies) + b"]}"
             if len(body) <= MAX_BATCH_BYTES:
-                # The namespace only routes the request, and a wait of 0.0 s returns once the tasks are accepted.
-                response = await self.transport.send(build_submission(body, namespace_of(prepared.tasks[0]), 0.0))
+                namespace = namespace_of(prepared.tasks[0])  # It serves only to route the request.
+                response = await self.transport.send(build_submission(body, namespace, wait_s=0.0))
                 return [task.id for task in tasks_api.SUBMIT.decode_as(response.body, TaskBatchInfo).tasks]
         return await self._submit_stream(prepared)
 
@@ -264,10 +265,11 @@ class ClientCore:
             ) from error
 
     async def wait_directly(self, task: str, timeout_s: float | None, *, is_submitter: bool) -> TaskInfo | None:
-        """Wait for one task, through its pushed result or with a long poll, which avoids the cost of a background task.
+        """Wait for one task in the calling coroutine, which is cheaper than the background poll of `watch`.
 
-        A success that is pushed or read from one replica is not linearizable, so only a caller that has submitted the
-        task (`is_submitter`) receives it.
+        Normally, this makes linearizable long polls. A caller that has submitted the task (`is_submitter`) first tries
+        two shortcuts: a result that a peer pushes on a channel, and a read from one replica. Other callers skip the
+        shortcuts, because neither is linearizable.
 
         Returns:
             The finished task, or None at once if a handler is calling or too many callers are already waiting in this
@@ -330,7 +332,7 @@ class ClientCore:
     async def update(
         self, task: str, update: TypedUpdate[Any, Any] | str, value: Any, key: str, timeout_s: float | None
     ) -> Any:
-        """Send an update and wait for its reply. A handler that may not wait sends nothing."""
+        """Send an update and wait for its reply. A handler of this cluster gets `WaitInHandlerError` instead."""
         await self.deadlock_guard.check()
         key = key or self.backend.new_key()
         return await UpdateCall(self.transport, self.backend, task, update, key, timeout_s).send(value)

@@ -135,7 +135,8 @@ def _find_django_client() -> tuple[Client, Mapping[str, str]] | None:
     for backend in backends.values():
         if _django_finder is None:
             with LAZY_IMPORT_LOCK:
-                importlib.import_module(backend["BACKEND"].rpartition(".")[0])
+                module_name, _, _class_name = backend["BACKEND"].rpartition(".")
+                importlib.import_module(module_name)
     return None if _django_finder is None else _django_finder()
 
 
@@ -146,7 +147,8 @@ def find_blocking_client() -> tuple[Client, Mapping[str, str]]:
     """
     client, defaults = find_client()
     for peer in tuple(EMBEDDED_PEERS):
-        if peer.loop and peer.loop is asyncio._get_running_loop() and peer.endpoints[0] in client.endpoints:
+        is_on_this_loop = peer.loop and peer.loop is asyncio._get_running_loop()
+        if is_on_this_loop and peer.endpoints[0] in client.endpoints:
             raise RuntimeError(
                 "a blocking call would stop the embedded peer, which runs on this event loop; use "
                 "`await f.asubmit(...)` or `f.ahandle(id)` instead"
@@ -224,11 +226,12 @@ def find(handler: Any, keys: FindOptions) -> Handle[Any]:
 
 
 async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any]:
-    """Implement `f.afind`."""
+    """Implement `f.afind`: return a handle of the task of `f` that has the given idempotency key or unique key."""
     client, defaults = find_client()
     keys.setdefault("namespace", namespace_of(defaults))
     address = build_address(converter.name, **keys)
-    await flush_pipeline_async()
+    await flush_pipeline_async()  # The task may still be waiting in the caller's pipeline.
+    # The default client is a blocking one, so the lookup runs in a thread.
     found = await call_cancellably(client._runner, lambda run: run(lambda core: core.find(address, converter.name)))
     return to_async(_add_transactions(Handle._for_address(client._runner, found, converter)))
 

@@ -91,5 +91,7 @@ class ThreadedHandle(AsyncHandle[T]):
         source = self._source = self._handle.future()
         self._future = follow(source)
         self._future_pid = os.getpid()
-        if self._handle._runner.is_simulated:  # Virtual time advances only while a caller blocks.
-            asyncio.get_running_loop().call_soon(source.exception)  # This blocks until the task has finished.
+        if self._handle._runner.is_simulated:
+            # A simulated cluster advances only while a caller blocks, so awaiting the future alone would never end.
+            # `source.exception` serves only as a call that blocks until the task has finished.
+            asyncio.get_running_loop().call_soon(source.exception)

@@ -249,8 +249,9 @@ class Executor(BaseExecutor):
         futures = [TaskFuture(handle) for handle in handles]
         watch_all(handles)
         for future in futures:
+            # `shutdown` waits for this second future, which `_finish` resolves after the callbacks of the first one.
             finished: Future[None] = Future()
-            future.handle._runner.prepare_future(finished)
+            future.handle._runner.prepare_future(finished)  # With a simulated cluster, the wait takes virtual time.
             with self._changed:
                 self._unfinished[future] = finished
             future.handle.future().add_done_callback(functools.partial(self._finish, future))
@@ -269,16 +270,18 @@ class Executor(BaseExecutor):
 def _iter_results(futures: deque[TaskFuture[Any]], deadline: float | None, now: Callable[[], float]) -> Iterator[Any]:
     """Yield the results in order. If the iteration ends early, cancel the tasks that have not started."""
 
-    def take() -> Any:
-        result = futures[0].result(None if deadline is None else max(0.0, deadline - now()))
-        futures.popleft()  # A long iteration must not keep the results that it has yielded.
+    def pop_result() -> Any:
+        """Wait for the first future, and then remove it, so that the iteration keeps no result that it has yielded."""
+        left_s = None if deadline is None else max(0.0, deadline - now())
+        result = futures[0].result(left_s)
+        futures.popleft()
         return result
 
     try:
         while futures:
-            yield take()
+            yield pop_result()
     finally:
-        for future in _exclude_inherited(futures):
+        for future in _exclude_inherited(futures):  # A forked child does not cancel its parent's tasks.
             future.cancel()
 
 

@@ -111,15 +111,14 @@ class Pipeline:
     def iter_unsettled(self, error: BaseException | None) -> Iterator[PendingTask]:
         """Yield the oldest task whose outcome is not known yet, until there is none. The caller must wait for each.
 
-        Before each step, the tasks whose outcomes are known are passed to `_finish_oldest`. `error` is the exception
-        that is ending the block, if any. After an interruption such as Ctrl-C or a cancellation, nothing is yielded, so
-        that the block ends without waiting.
+        `error` is the exception that is ending the block, if any. After an interruption such as Ctrl-C or a
+        cancellation, nothing is yielded, so that the block ends without waiting.
         """
-        # In a child that was forked inside the block, the tasks belong to the parent, which waits for them and reports
-        # them.
-        if self._owner is None or self._owner[0] != os.getpid():
+        owner_pid = None if self._owner is None else self._owner[0]
+        if owner_pid != os.getpid():  # A child that was forked inside the block leaves the tasks to its parent.
             self._pending.clear()
             self._failures.clear()
+        # `_finish_settled` removes the oldest tasks whose outcomes are known, and returns the number that remain.
         while self._finish_settled() and not _is_interruption(error):
             yield self._pending[0]
 
@@ -221,7 +220,7 @@ class Pipeline:
             is_at_limit = len(self._failures) >= MAX_FAILURES or self._failed_bytes >= MAX_FAILED_BYTES
             # An error that is not a permanent rejection indicates an outage, in which later tasks would fail too.
             self._is_stopped |= is_at_limit or not is_permanent(error)
-        if task.submission.id:  # The caller may keep the handle, which must not keep the arguments.
+        if task.submission.id:  # The task was accepted. Free its arguments, because the caller may keep the handle.
             task.request = {}
             task.submission.body = b""
             task.submission.blobs = {}

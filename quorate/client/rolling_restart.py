@@ -64,7 +64,8 @@ def rolling_restart(
     while remaining:
         _wait_for(lambda: _check_health(client, connect), timeouts.ready_s, drained="")
         leader = client.cluster().leader
-        peer = next((name for name in remaining if name != leader), remaining[0])
+        followers = [name for name in remaining if name != leader]
+        peer = followers[0] if followers else remaining[0]
         remaining.remove(peer)
         before = next(member for member in client.cluster().peers if member.id == peer)
         client.operations.drain(peer, timeouts.drain_s, reason="rolling restart")

@@ -95,19 +95,20 @@ class Submission:
     def _choose_error(self, error: Exception | None) -> Exception:
         """Return the error to report for a task that the cluster has not confirmed.
 
-        `error` has ended the attempts, or is None if they ran out of time or were cancelled. A caller takes a rejection
-        or a connection error to mean that the task does not exist. If an earlier attempt may have created it
-        (`is_in_doubt`), the result is therefore `OutcomeUnknownError`, unless a peer has looked up the idempotency key
-        and then rejected the task permanently.
+        `error` has ended the attempts, or is None if they ran out of time or were cancelled.
         """
-        if self.is_in_doubt and isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
-            # For example, a revoked token is rejected before the peer looks up the idempotency key.
-            return OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
-        # A temporary error says nothing about an earlier attempt that got no answer.
-        is_conclusive = not self.is_in_doubt or is_permanent(error)
-        if error is not None and (is_conclusive or isinstance(error, OutcomeUnknownError)):
+        if self.is_in_doubt:
+            # An earlier attempt may have created the task. Only a peer that has looked up the idempotency key can rule
+            # that out. A revoked token, for example, is rejected before that lookup.
+            if isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
+                return OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
+            # A temporary rejection or a connection error would make the caller conclude that the task does not exist,
+            # so such an error falls through to the `OutcomeUnknownError` at the end.
+            if error is not None and (is_permanent(error) or isinstance(error, OutcomeUnknownError)):
+                return copy.copy(error)
+        elif error is not None:
             return copy.copy(error)  # Each caller adds its own traceback.
-        if self.error is not None and not self.is_in_doubt:
+        elif self.error is not None:
             return self.error  # The time has run out after a temporary rejection.
         return OutcomeUnknownError(
             "the cluster did not confirm a submitted task; retrying with the same idempotency key is safe"
@@ -230,14 +231,20 @@ class Batch:
             pool.mark_failed(response.endpoint)
 
     def _on_lines(self, lines: list[bytes]) -> None:
-        """Handle response lines. There is first one for each submitted task, and then one for each result."""
+        """Handle a part of the response.
+
+        The response first accepts or rejects each task, and then has the results of the tasks that finish. The decoders
+        return None for a kind of line that a newer peer has added, and such a line is skipped.
+        """
         for line in lines:
             if self._unanswered:
                 if outcome := decode_submit_line(line):
                     self._on_outcome(outcome)
-                if not self._unanswered:
+                if not self._unanswered:  # This line has answered the last task.
                     self.on_answered()
-            elif isinstance(info := decode_wait_line(line), TaskInfo):
+                continue
+            info = decode_wait_line(line)
+            if isinstance(info, TaskInfo):
                 for submission in self._running.pop(info.id, ()):
                     submission.info = info
                     submission.settle()
@@ -252,11 +259,12 @@ class Batch:
             self._running.setdefault(line.id, []).append(submission)
             return
         error = line_error(line, submission.position)
+        # A task can refer to an earlier task of the batch by its `ref`. If that task has to be sent again, this one may
+        # have been rejected only for that reason, so even a permanent rejection is retried.
+        may_depend_on_retry = self._has_refs and self._retryable
         if line.status in UNKNOWN_STATUSES:
             submission.is_in_doubt = True
-        # A permanent rejection is final, except in a batch with refs in which an earlier line must be retried. This
-        # task may have been rejected only because it refers to that line, so it is retried too.
-        elif is_permanent(error) and not (self._has_refs and self._retryable):
+        elif is_permanent(error) and not may_depend_on_retry:
             submission.settle(error)
             return
         submission.error = error
@@ -304,7 +312,7 @@ class _Lane:
         size_bytes = 0
         for submission in islice(self.queue, MAX_BATCH_TASKS):
             size_bytes += len(submission.body) + 1  # Each task is followed by a newline.
-            # A larger request would count against the peer's limit on streams.
+            # A peer treats a larger request as a stream, and serves only a limited number of streams at once.
             is_too_large = size_bytes > tasks_api.SHORT_STREAM_BYTES
             if batch and (is_too_large or _goes_alone(batch[0]) or _goes_alone(submission)):
                 break
@@ -358,10 +366,10 @@ class Sender:
             return
         lane = self._find_lane(submission, mode)
         now = self._backend.now()
-        is_idle = now >= self._force_batching_until and not lane.queue and not lane.is_busy(now)
-        # A background task sends the batch. A closed client has none left, and some callers, such as a signal handler,
-        # cannot safely wait for one. In both cases, the caller sends its own request.
-        if not is_idle and not self._backend.is_closed and self._backend.can_delegate():
+        should_batch = now < self._force_batching_until or lane.queue or lane.is_busy(now)
+        # Batching needs a background task. A closed client has none, and `can_delegate` is false for a caller that
+        # cannot safely wait for one, such as a signal handler.
+        if should_batch and not self._backend.is_closed and self._backend.can_delegate():
             await self._send_in_batch(lane, submission)
             return
         # This request counts towards making the lane busy, so that concurrent callers start to form a batch.
@@ -458,10 +466,11 @@ class Sender:
             hold_s = None if lane.is_ordered else lane.held_until - now
             if not await self._backend.wait(lane.acknowledged, hold_s):
                 lane.unacknowledged.clear()  # A slow request must not delay the queue for more than `HOLD_S`.
-        task = lane.flusher
+        this_task = lane.flusher
         lane.flusher = None
-        assert task is not None
-        batch = lane.in_flight[task] = lane.take_batch()
+        assert this_task is not None
+        batch = lane.take_batch()
+        lane.in_flight[this_task] = batch
         lane.unacknowledged.update(batch)
         lane.held_until = self._backend.now() + HOLD_S
         self._start_flusher(lane)  # A new flusher takes the rest of the queue.
@@ -471,7 +480,7 @@ class Sender:
             for submission in batch:
                 submission.settle(error)
         finally:
-            del lane.in_flight[task]
+            del lane.in_flight[this_task]
             for submission in batch:
                 # Only a cancellation leaves a submission unsettled here, and its request may have been sent. These two
                 # lines do not change the outcome of a settled one.
@@ -485,11 +494,10 @@ class Sender:
             self._acknowledge(lane, batch)
 
     async def _send(self, lane: _Lane, batch: list[Submission]) -> None:
-        """Send a batch in one request if possible, and otherwise send its tasks one at a time.
+        """Send a batch in one request, and fall back to a request for each task if that is permanently rejected.
 
-        The tasks are also sent one at a time if their shared request is permanently rejected as a whole. The permanent
-        rejection of one task settles only that task. Any other error is raised, and `_flush` settles the remaining
-        tasks with it.
+        A batch of one task is always sent as a single submission. Errors other than a permanent rejection are raised,
+        and `_flush` settles the remaining tasks with them.
         """
         if len(batch) > 1:
             # An unordered lane may send its next batch as soon as a peer has answered for every task. A pipeline must
@@ -512,7 +520,8 @@ class Sender:
                 if not is_permanent(error):
                     raise
                 submission.settle(error)
-            submission.settle()
+            else:
+                submission.settle()
 
     async def _send_alone(self, submission: Submission, wait_s: float) -> None:
         """Send one task in a request of its own, which also waits up to `wait_s` for the result."""

@@ -106,9 +106,9 @@ class UpdateCall:
                 try:
                     info = await self._poll(is_first=info is None)
                 except QuorateError as error:
-                    if not self._remaining_s:
+                    if self._remaining_s == 0:  # The caller's timeout leaves no time for another poll.
                         raise
-                    # This pauses after an outage or an overload, and raises any other error.
+                    # After an outage or an overload, this pauses before the next poll. It raises any other error.
                     await self._transport.tolerate_outage(error)
             data = await load_awaited(self._transport, self._task, info.value, self._remaining_s)
         except TimeoutError:

@@ -70,7 +70,7 @@ class CallArguments:
         names += [f"args[{position}]" for position in range(len(names), len(positional))]
         self._values = dict(zip(names, self._positional, strict=False)) | self._keywords
         # The size of a fingerprint is limited, so a call with very many arguments has one digest for all of them.
-        # A digest takes two hexadecimal digits per byte, and the rest of the estimate is for the JSON punctuation.
+        # Each name is followed by `2 * DIGEST_BYTES` hexadecimal digits and about `DIGEST_BYTES` of JSON punctuation.
         if sum([len(name.encode()) + 3 * DIGEST_BYTES for name in self._values]) > NAMES_MAX_BYTES:
             self._values = {ALL: self._values}
         self._digests = {name: _digest(value) for name, value in self._values.items()}
@@ -178,16 +178,16 @@ class CallArguments:
         """
         defaults = {} if self._converter is None else self._converter.defaults
         for name in {**self._values, **recorded.digests}:
-            if name not in self._values:
-                if name not in defaults or not self._matches(name, normalize(defaults[name]), recorded):
-                    return Difference(name, "")
-            elif name not in recorded.digests:
-                if not self._is_default(name):
-                    return Difference(name, _preview(self._values[name]))
+            if name not in self._values:  # Only the recorded call passes the argument.
+                is_match = name in defaults and self._matches(name, normalize(defaults[name]), recorded)
+            elif name not in recorded.digests:  # Only this call passes the argument.
+                is_match = self._is_default(name)
             elif self._digests[name] == recorded.digests[name]:
                 continue
-            elif not self._matches(name, self._values[name], recorded):
-                return Difference(name, _preview(self._values[name]))
+            else:  # The digests differ, but new fields with default values may explain that.
+                is_match = self._matches(name, self._values[name], recorded)
+            if not is_match:
+                return Difference(name, _preview(self._values[name]) if name in self._values else "")
         return None
 
     def _matches(self, name: str, data: Any, recorded: Fingerprint) -> bool:
@@ -233,8 +233,11 @@ class CallArguments:
     def _remove_new_fields(self, data: Any, owner: str, recorded: Fingerprint, has_extras: bool) -> Any:
         """Return `data` without the optional fields that the recorded call did not have.
 
-        `owner` names the argument or field that has the data, as in `_list_fields`. With `has_extras`, an object with
-        unknown keys is taken for a model with extra fields, instead of a mapping, whose keys are all kept.
+        `owner` is the name under which `recorded` describes `data`: that of an argument or a field, `lines[]` for the
+        items of a list `lines`, or `prices*` for the values of a mapping `prices`.
+
+        A recorded key `ALL` ("*") stands for keys that were not fields. Such an object counts as a mapping, which keeps
+        all its keys. With `has_extras`, it counts as a model that allows extra fields, and loses its new fields.
         """
         if type(data) is list:
             items = data[: recorded.lengths.get(owner)]  # A record that is an array has its new fields at the end.
@@ -244,23 +247,24 @@ class CallArguments:
         # Objects of several classes can have one owner, as in `list[Card | Invoice]`. Among the recorded lists of keys
         # that fit this object, the longest is taken for its old fields.
         candidates = [keys for keys in sorted(recorded.fields[owner]) if self._is_extension(data, keys)]
-        known = max(candidates, key=len, default=())
-        is_mapping = ALL in known and not has_extras
-        # A key is removed only if it is new, is not the key of a mapping, and names a field that has a default. A new
-        # required field stays, so that the digest differs.
-        return {
-            key: self._remove_new_fields(item, key if key in known else owner + ALL, recorded, has_extras)
-            for key, item in data.items()
-            if key in known or is_mapping or key not in self._traits.optional
-        }
+        old_fields = max(candidates, key=len, default=())
+        is_mapping = ALL in old_fields and not has_extras
+        kept: dict[str, Any] = {}
+        for key, item in data.items():
+            if key in old_fields:
+                kept[key] = self._remove_new_fields(item, key, recorded, has_extras)
+            elif is_mapping or key not in self._traits.optional:  # A new required field must change the digest.
+                kept[key] = self._remove_new_fields(item, owner + ALL, recorded, has_extras)
+        return kept
 
     def _is_extension(self, data: dict[str, Any], keys: tuple[str, ...]) -> bool:
         """Return whether the object `data` can be a recorded object with `keys`, plus new fields that have defaults."""
-        others = data.keys() - keys
-        # `ALL` stands for recorded keys that were not fields, as in a mapping, so `data` needs some other keys too.
+        unlisted_keys = data.keys() - keys
         if ALL in keys:
-            return bool(others) and all(key in data or key == ALL for key in keys)
-        return others <= self._traits.optional and all(key in data for key in keys)
+            # The recorded object also had keys that were not fields, as a mapping does. `ALL` is a placeholder for
+            # those keys, so `data` must have at least one unlisted key, whatever its name is.
+            return bool(unlisted_keys) and all(key in data for key in keys if key != ALL)
+        return unlisted_keys.issubset(self._traits.optional) and all(key in data for key in keys)
 
     def _has_only_defaults(self, data: Any, old: Any, completed: Any) -> bool:
         """Return whether everything that `data` adds to `old` is a default value.
@@ -281,10 +285,12 @@ class CallArguments:
             if key in old:
                 if not self._has_only_defaults(item, old[key], completed[key]):
                     return False
-            # A new field must have its default, unless a factory such as `uuid4` generates another one each time. An
-            # empty default comes from a factory such as `list`, which always returns the same, so it is compared.
-            elif item != completed[key] and (key not in self._traits.generated or completed[key] in ([], {})):
-                return False
+            elif item != completed[key]:
+                # The new field differs from its default. That is acceptable only if a factory such as `uuid4` generates
+                # a different default each time. The factories `list` and `dict` do not.
+                default_varies = key in self._traits.generated and completed[key] not in ([], {})
+                if not default_varies:
+                    return False
         return True
 
 
@@ -326,11 +332,16 @@ class FingerprintIndex:
             if text is None or arguments.find_difference(text) is not None:
                 continue
             calls = self._calls[text]
-            while calls and calls[0][1] not in unmatched:
+            while calls:
+                position, call = calls[0]
+                if call in unmatched:
+                    candidates.append((position, call))
+                    break
                 calls.popleft()
-            if calls:
-                candidates.append(calls[0])
-        return min(candidates)[1] if candidates else None
+        if not candidates:
+            return None
+        _, oldest_call = min(candidates)
+        return oldest_call
 
 
 def list_argument_digests(fingerprint: str) -> set[str]:

@@ -23,7 +23,7 @@ class Trigger:
 
     def on_fire(self, callback: Callable[[], object]) -> None:
         """Register a callback, or call it now if the trigger has fired."""
-        if self.position:
+        if self.position:  # The position is 0 until the trigger fires.
             callback()
         else:
             self.callbacks.append(callback)

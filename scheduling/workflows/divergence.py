@@ -31,10 +31,10 @@ def _describe_difference(recorded: Called, new: Call) -> str:
         return f"requested {describe_call(new.record)}"
     if new.record.arguments != recorded.arguments:
         return f"requested {describe_call(new.record)}; the argument `{difference.name}` differs"
-    # The previews of both calls are equal, so they would not show the difference.
+    # A record's `arguments` are only a shortened JSON preview. Both previews are equal, so they hide the difference.
     where = f" at {new.record.line}" if new.record.line else ""
     problem = f"passes another value for the argument `{difference.name}`{where}"
-    # If the preview includes this argument, its old and new values begin alike, so quoting the new one would not help.
-    if f'"{difference.name}":' in recorded.arguments:
+    is_in_preview = f'"{difference.name}":' in recorded.arguments
+    if is_in_preview:  # The old and new values begin alike, so quoting the start of the new value would not help.
         return problem
     return f"{problem}, which is now {difference.value or 'omitted'}"

@@ -134,11 +134,11 @@ class Messages:
         return unread[0] if unread else None
 
     def take(self, name: str) -> int:
-        """Remove the next message of a name, count it as read even if it was skipped, and return its position."""
+        """Remove the next message of a name, which the code has read or skipped, and return its journal position."""
         position = self._unread[name].popleft()
         self.read_counts[name] += 1
         self.read_bytes += len(encode(self._entries[position]))
-        # The backlog's messages are at the front of the queue, so this is one of them unless their count is already 0.
+        # Messages from the backlog are read first. If any were left, one fewer is left now.
         self._backlog_counts[name] = max(0, self._backlog_counts[name] - 1)
         return position
 
@@ -147,9 +147,10 @@ class Messages:
         return self._backlog_counts[name] > 0
 
     def find_arrival(self, name: str) -> int:
-        """Return a number that orders the next message of a name among all entries, by its time of arrival.
+        """Return a sort key for the next message of a name, with which a race finds the item that came first.
 
-        That is its position. The backlog precedes every entry, so its messages have ascending negative numbers.
+        The key of an ordinary message is its journal position. A message from the backlog, whose `backlog_number` is
+        positive, is older than the whole journal. Subtracting a huge constant puts it first, in the backlog's order.
         """
         position = self._unread[name][0]
         number = self.signal_at(position).backlog_number

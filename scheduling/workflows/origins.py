@@ -23,11 +23,11 @@ class Origin:
 def follows(origin: Origin | None, step_origin: Origin | None, step_number: int) -> bool:
     """Return whether a later call from `origin` may be a reaction to the cancellation of a step.
 
-    That is true for the step's own branch, and for the branches that it has created since it requested the step. If
-    that branch has ended, its creator may react instead, so the same rule applies to the creator. After a branch has
-    returned normally, however, the creator's new branches are exempt, because they usually handle other requests.
+    Such a call, for example a rollback, must wait until the cancelled step has stopped. `step_origin` is the branch
+    that requested the step, and `step_number` is the request count at that time.
 
-    `step_origin` is the branch that requested the step, and `step_number` is the request count at that time.
+    The step's branch may react, and so may the branches that it has created since it requested the step. If the step's
+    branch has ended, the same rule applies to its creator, and so on up to the first branch that is still running.
     """
     owner = step_origin
     includes_new_branches = True
@@ -36,13 +36,14 @@ def follows(origin: Origin | None, step_origin: Origin | None, step_number: int)
             return True
         if owner.state == "running":
             return False
-        includes_new_branches &= owner.state == "raised"
+        if owner.state == "returned":  # No error has reached the creator, so its new branches usually do other work.
+            includes_new_branches = False
         owner = owner.creator
     return False
 
 
 def _descends_from(origin: Origin | None, ancestor: Origin, since: int) -> bool:
-    """Return whether `ancestor` has created a branch, directly or not, at the request count `since` or later."""
+    """Return whether `ancestor` has created `origin`, directly or not, at the request count `since` or later."""
     while origin is not None and origin.created_at >= since:
         if origin.creator is ancestor:
             return True

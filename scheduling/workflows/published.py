@@ -72,11 +72,12 @@ class Publications:
     def _describe_excess(self, name: str, event: tuple[int, int]) -> Exception:
         """Return the error for a new name that exceeds the limit on the number of names."""
         problem = f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those"
-        # Unchanged code would by now have set every name that was committed before the current `event`, which is the
-        # first two items of a moment. If it has not, a deploy is to blame, and the workflow is held instead of failing.
-        # `BEFORE_START` marks a name from before a restart, which the code need not set again.
-        earlier = {each for each, moment in self._committed.items() if moment != BEFORE_START and moment[:2] < event}
-        if obsolete := earlier - self._names:
+        # A name from before a restart has the moment `BEFORE_START`, and the code need not set it again.
+        since_restart = {each: moment for each, moment in self._committed.items() if moment != BEFORE_START}
+        # A moment begins with the two numbers of the event after which its value was set.
+        set_before_event = {each for each, moment in since_restart.items() if moment[:2] < event}
+        # Unchanged code would have set all these names again by now, so a deploy has removed any that are missing.
+        if obsolete := set_before_event - self._names:
             return ObsoleteNamesError(f"{problem} that it set before a deploy, such as {min(obsolete)}; reuse them")
         return ValueError(f"{problem} from before a restart; combine several values in a dataclass or a dictionary")
 

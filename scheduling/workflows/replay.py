@@ -371,9 +371,10 @@ class Replay:
         Raises:
             DivergenceError: An earlier attempt went on from here without reading the value.
         """
-        later = next(filter(self._is_unrequested, self.entries[self.cursor : self._requests_end]), None)
-        if later is not None and not self._has_later_retry():
-            self._check_requested(later, f"read a further value of the signal {name}")
+        undelivered = self.entries[self.cursor : self._requests_end]
+        unrepeated = next(filter(self._is_unrequested, undelivered), None)
+        if unrepeated is not None and not self._has_later_retry():
+            self._check_requested(unrepeated, f"read a further value of the signal {name}")
 
     def patched(self, name: str, seen: int = 0) -> bool:
         """Decide `quorate.patched`: return False if an earlier attempt has passed this place without the patch.
@@ -382,11 +383,10 @@ class Replay:
         that the earlier attempts have processed.
         """
         if name not in self._patches:
-            # There are two kinds of evidence that old code has passed this place. The first is that an earlier attempt
-            # has processed the journal at least up to here, which also covers code that has made no call since. It does
-            # not count if a retry follows, because `seen` then includes the path that failed. The second is that the
-            # journal has a later call, wait or reply that the code has not repeated yet.
+            # Old code has passed this place if an earlier attempt has processed the journal at least up to here. If a
+            # manual retry follows, `seen` proves nothing, because it includes the path that failed.
             was_passed = self.position <= seen and not self._has_later_retry()
+            # A later call, wait or reply that the code has not repeated yet also proves that old code has been here.
             has_later_calls = any(map(self._is_unrequested, self.entries[self.cursor :]))
             self._patches[name] = not was_passed and not has_later_calls
             if self._patches[name]:

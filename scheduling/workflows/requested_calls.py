@@ -92,7 +92,7 @@ class RequestedCalls:
     def start_timer(self, due_ms: int, line: str = "") -> Call:
         """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
         line = line[-TEXT_MAX:]
-        # The ID uses the time that the code has asked for, although the record may get a later one after a retry.
+        # The ID depends on the requested time. Only the record gets the later time that applies after a manual retry.
         call_id = self._derive_id(f"timer/{due_ms}")
         record = self._recorded.take_timer(call_id)
         if record is not None:
@@ -307,9 +307,8 @@ class RequestedCalls:
             return set(unfinished)
         watched = set(itertools.chain(*self._blocking_waits))
         children = [self.by_id[child] for child in unfinished]
-        # The code waits for a child either in a blocking call or race, which `watched` has, or through a callback, as
-        # `await handle` does. The callbacks of `as_completed` remain after the code has left its loop, so only a
-        # callback beyond those proves a wait.
+        # A blocking call or a race puts a child in `watched`, whereas `await handle` adds a callback to the child. The
+        # callbacks that races have added do not count, because they remain after the code has stopped waiting.
         return {call.id for call in children if call in watched or len(call.callbacks) > call.race_callbacks}
 
     def list_ignored_children(self) -> list[TaskId]:
@@ -334,7 +333,9 @@ class RequestedCalls:
         """
         for ended in self._recorded.rejections.values():
             call = self.by_id.get(ended.call)
-            if call is not None and not call.is_cancelled and (ended.rejection == "limit" or not call.is_read):
+            if call is None or call.is_cancelled:
+                continue
+            if ended.rejection == "limit" or not call.is_read:
                 return ended
         return None
 

@@ -60,10 +60,11 @@ class SagaBlock:
         """List the calls that the compensations have certainly undone."""
         if any(call.record.compensates and call.id not in succeeded for call in self.calls):
             return []  # An operator has skipped a compensation, and may not have undone its call by hand.
-        first = next((call for call in self.calls if call.record.can_take_effect), None)
-        # If the first call has no compensation, as in `reserve(); undo(release); charge()`, the code probably registers
-        # each compensation after its call. `release` would then be paired with the wrong call.
-        return self.paired if first in self.paired else []
+        # `paired` assumes that the code registers each compensation before its call. Code such as
+        # `reserve(); undo(release); charge()` does the opposite, so `release` is wrongly paired with `charge`.
+        first_call = next((call for call in self.calls if call.record.can_take_effect), None)
+        registers_compensations_first = first_call in self.paired
+        return self.paired if registers_compensations_first else []
 
     def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
         """Return the digests of the compensations' arguments that may be meant for a call outside the block.
@@ -216,7 +217,8 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     """Name the calls that decide whether a retry is safe, for the preview that an operator sees.
 
     `sagas` are the blocks that the retry runs again. The calls `at_risk` may run again even if they have succeeded.
-    `RetryPoint` explains each field of the result.
+    The preview lists the calls that have completed, those of them that the retry runs again, those that it keeps
+    although a compensation may have undone them, and the calls and answers that came after the error.
     """
     calls = [call for call in run.calls if call.record.can_take_effect]
     # This covers every compensated saga, including those of earlier failures that the code has handled.
@@ -252,7 +254,8 @@ def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequenc
     order. The code does not say which call a compensation undoes, so the evidence is an argument of the compensation
     that an earlier call has received or returned, and that the saga's own calls do not explain.
     """
-    saga_starts: dict[str, int] = {}  # For each such argument, the start of the last saga that has it.
+    # This maps the digest of each such argument to the request count at the start of the last saga that uses it.
+    saga_starts: dict[str, int] = {}
     for block in sorted(sagas, key=lambda block: block.entered_at):
         saga_starts |= dict.fromkeys(block.list_unexplained_arguments(run.may_have_effect), block.entered_at)
     if not saga_starts:
@@ -262,7 +265,6 @@ def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequenc
         digests = list_argument_digests(call.record.fingerprint)
         if call.outcome is not None and call.outcome.result:
             digests |= list_result_digests(call.outcome.result)
-        # Calls are numbered from 1, so the default of 0 never matches a value that no compensation has received.
-        if any(call.number <= saga_starts.get(digest, 0) for digest in digests):
+        if any(call.number <= saga_starts[digest] for digest in digests if digest in saga_starts):
             maybe_undone.append(call)
     return maybe_undone

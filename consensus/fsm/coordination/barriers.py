@@ -62,7 +62,7 @@ def arrive(store: Store, command: Arrive) -> Done:
     if known is not None and known.generation == current.number:  # A restarted party must not count twice.
         _rejoin(store, current, known, command)
     else:
-        _add_arrival(store, current, known, command.key, command)
+        _add_arrival(store, current, known, command.key, party=command)
     return result_of(current)
 
 
@@ -137,7 +137,7 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
     known.keys = [*known.keys, command.key][-MAX_RECENT_KEYS:]
     if known.is_lost:
         known.is_lost = False
-        _adjust_parties(store, generation, 1, lost=-1)
+        _adjust_parties(store, generation, present=1, lost=-1)
 
 
 def _move_to_lease(store: Store, arrival: BarrierArrival, lease: str) -> None:
@@ -193,13 +193,13 @@ def depart(store: Store, command: Depart) -> Done:
         return result_of(joined)
 
     # The party's arrival is in the entry phase of a double barrier or, after an earlier departure, in its exit phase.
-    leaving = generations.get(joined.exit_generation or joined.number)
+    leaving = generations.get(joined.exit_generation) if joined.exit_generation else joined
     if leaving is None or not leaving.entry_generation:  # There is no exit phase to join.
         raise Rejection("not_inside", field="party", party=command.party, name=command.name)
-    # A party that has already departed, or whose exit phase has ended, only gets the state of that phase.
-    if leaving.state == "open" and known.generation != leaving.number:
+    has_departed = known.generation == leaving.number
+    if leaving.state == "open" and not has_departed:
         _shorten_timeout(store, leaving, command.timeout_ms)
-        _add_arrival(store, leaving, known, command.key, known)
+        _add_arrival(store, leaving, known, command.key, party=known)
     return result_of(leaving)
 
 
@@ -316,8 +316,9 @@ def _drop_if_unused(store: Store, generation: BarrierGeneration) -> None:
 
     The exit phase of a double barrier is kept while its entry phase exists, because departing parties look it up.
     """
-    is_needed = generation.is_current or generation.number in store.barriers.index.members
-    if not is_needed and generation.entry_generation not in store.barriers.generations.records:
+    has_arrivals = generation.number in store.barriers.index.members
+    has_entry_phase = generation.entry_generation in store.barriers.generations.records
+    if not (generation.is_current or has_arrivals or has_entry_phase):
         store.barriers.generations.drop(generation.number)
 
 

@@ -91,11 +91,13 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
             raise Rejection("key_reused", field="Idempotency-Key")
         return result_of(store, ticket)
     # Only a single lock that is already held, without a hold limit, can be acquired again.
-    # A ticket without a `fence` is still waiting, and `by_request` lists only the requests for several locks.
-    if not ticket.fence or ticket.hold_ms or ticket.first in store.locks.index.by_request or len(command.names) > 1:
+    is_waiting = not ticket.fence
+    involves_several_locks = ticket.first in store.locks.index.by_request or len(command.names) > 1
+    if is_waiting or ticket.hold_ms or involves_several_locks:
         raise Rejection("request_pending", field="owner", owner=command.owner or command.lease, name=ticket.name)
-    # A share of 0 means exclusive use, which covers any request. A reader cannot become a writer.
-    if command.share != ticket.share and ticket.share:
+    # An exclusive hold covers any request, but a reader cannot become a writer.
+    is_shared_hold = ticket.share != 0
+    if is_shared_hold and command.share != ticket.share:
         raise Rejection("cannot_upgrade", field="shared", name=ticket.name)
     if len(ticket.keys) >= MAX_REENTRANCY:
         raise Rejection("reentrancy_limit", name=ticket.name, limit=MAX_REENTRANCY)
@@ -107,9 +109,11 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
 def waiting_request(store: Store, command: Acquire) -> int:
     """If `command` is a retry of a lock request that is still waiting, return that request's number, or else 0."""
     ticket = _find_ticket(store, command, command.names[0])
-    if ticket is None or command.key != ticket.keys[0] or not _is_same_request(store, command, ticket):
+    if ticket is None:
         return 0
-    return 0 if is_fully_granted(store, ticket.first) else ticket.first
+    original_key = ticket.keys[0]  # Any further keys belong to reentrant acquisitions.
+    is_retry = command.key == original_key and _is_same_request(store, command, ticket)
+    return ticket.first if is_retry and not is_fully_granted(store, ticket.first) else 0
 
 
 def _is_same_request(store: Store, command: Acquire, ticket: LockTicket) -> bool:
@@ -197,21 +201,23 @@ def _give_up(store: Store, ticket: LockTicket, key: str) -> bool:
 def withdraw(store: Store, command: Withdraw) -> Done:
     """Cancel an owner's requests, whether or not they were granted. Return the numbers of the removed tickets."""
     tickets = [ticket for name in command.names for ticket in _tickets_to_withdraw(store, command, name)]
-    # Withdrawing one lock of an incomplete request for several locks also removes the others. The generator is lazy,
-    # so it skips the tickets that an earlier call of `_give_up` has removed in this way.
-    remaining = (ticket for ticket in tickets if ticket.number in store.locks.tickets.records)
-    return Done([str(ticket.number) for ticket in remaining if _give_up(store, ticket, command.key)])
+    removed = []
+    for ticket in tickets:
+        if ticket.number not in store.locks.tickets.records:
+            continue  # An earlier iteration removed the whole request, because it was only partly granted.
+        if _give_up(store, ticket, command.key):
+            removed.append(str(ticket.number))
+    return Done(removed)
 
 
 def _tickets_to_withdraw(store: Store, command: Withdraw, name: str) -> list[LockTicket]:
-    """List an owner's tickets for one lock: that of the command's key, or all if it has no key."""
+    """List the owner's tickets for the lock `name`. An idempotency key in the command selects a single ticket."""
     if command.key:
         ticket = _find_ticket(store, command, name)
         return [ticket] if ticket is not None and command.key in ticket.keys else []
     # `_find_ticket` needs the key for a semaphore, where an owner has one ticket per request. Search all its tickets.
-    owned = map(
-        store.locks.tickets.records.__getitem__, store.locks.index.parties.get((command.lease, command.owner), ())
-    )
+    numbers = store.locks.index.parties.get((command.lease, command.owner), ())
+    owned = [store.locks.tickets.records[number] for number in numbers]
     return [ticket for ticket in owned if ticket.address == (command.kind, command.namespace, name)]
 
 
@@ -236,7 +242,8 @@ def force_release(store: Store, command: ForceRelease) -> Done:
     """
     address = (command.kind, command.namespace, command.name)
     now = store.now
-    holders = [ticket for ticket in holders_of(store, address) if command.fence in (0, ticket.fence)][:MAX_REVOKED]
+    selected = [ticket for ticket in holders_of(store, address) if not command.fence or ticket.fence == command.fence]
+    holders = selected[:MAX_REVOKED]
     if not holders and command.fence:
         raise Rejection("not_held.fence", field="fence", kind=command.kind, name=command.name, fence=command.fence)
     if not holders:

@@ -89,12 +89,13 @@ def _predates_recovery(store: Store, session: ClientSession) -> bool:
 
 
 def close_session(store: Store, command: CloseClientSession) -> None:
-    """Close a session, unless the command is `only_idle` and it owns something. Closing an unknown one succeeds."""
+    """Close a client session. Closing an unknown or ended session succeeds and changes nothing."""
     session = store.leases.client_sessions.records.get(command.id)
     if session is None or session.state != "live":
         return
-    if not (command.only_idle and store.leases.owns_anything(session.id)):
-        _end(store, session, "closed")
+    if command.only_idle and store.leases.owns_anything(session.id):
+        return
+    _end(store, session, "closed")
 
 
 def expire(store: Store, expiry: Expiry) -> None:

@@ -30,18 +30,19 @@ A ring uses the `priority` field for each member's position, so priority inherit
 
 
 def next_grantable(store: Store, address: Address) -> LockTicket | None:
-    """Return the waiter that can be granted the lock now, or None.
-
-    Nobody can while `delayed_until` is set, because a holder that has lost its lease may still be using the lock.
-    """
+    """Return the waiter that can be granted the lock now, or None."""
     waiters = store.locks.index.waiters.get(address)
-    if waiters is None or (primitive := store.locks.primitives.records[address]).delayed_until:
+    if waiters is None:
+        return None
+    primitive = store.locks.primitives.records[address]
+    if primitive.delayed_until:  # A holder that has lost its lease may still be using the lock.
         return None
     position = 0
     if primitive.kind == RING:
-        # Waiters are sorted by `(-priority, number)`, and `ring_position` is the `priority` of the last holder. The
-        # turn passes to the first waiter with a lower value than that, or else wraps around to the first of all.
-        position = waiters.bisect_left((1 - primitive.ring_position, 0)) % len(waiters)
+        # A ring passes the turn from its last holder to the next lower `priority`, and then wraps around.
+        next_priority = primitive.ring_position - 1
+        # The waiters are sorted by `(-priority, number)`.
+        position = waiters.bisect_left((-next_priority, 0)) % len(waiters)
     _, number = waiters[position]
     ticket = store.locks.tickets.records[number]
     return ticket if _fits(store, primitive, ticket.share) else None
@@ -150,8 +151,9 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
     name = ticket.remaining[0]
     remaining = ticket.remaining[1:]
     address = (ticket.kind, ticket.namespace, name)
-    # This is the `LockTicket.identity` that the new ticket would have. It differs only in the address.
-    if store.locks.index.by_identity.get((*address, *ticket.party, ticket.identity[-1])):
+    _kind, _namespace, _name, lease, owner, key = ticket.identity
+    next_identity = (*address, lease, owner, key)
+    if store.locks.index.by_identity.get(next_identity):
         # The owner has made a separate request for that lock in the meantime, and cannot have two.
         remove_ticket(store, ticket, "abandoned", coded("lock.other_request", name=name))
         return
@@ -247,6 +249,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
     """
     if party not in store.locks.index.parties and not taken:
         return ""  # A party that holds nothing cannot be part of a cycle.
+    _, requester_namespace, _ = address
 
     def waits_of(other: Party) -> list[WaitEdge[Party]]:
         tickets = [store.locks.tickets.records[number] for number in store.locks.index.parties.get(other, ())]
@@ -255,16 +258,17 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
     def wait_at(other: Address) -> WaitEdge[Party]:
         """Describe a wait for a lock, but hide its name if it is in another namespace."""
         wait = _wait_at(store, other)
-        # An address is (kind, namespace, name).
-        if other[1] != address[1]:
+        _, namespace, _ = other
+        if namespace != requester_namespace:
             return wait._replace(resource="")
-        # `party` does not hold the locks in `taken` yet, but it will when it starts to wait, so it counts as a holder.
-        return wait._replace(holders=[*wait.holders, party]) if other in taken else wait
+        if other in taken:  # The requester (`party`) will hold this lock by the time that it starts to wait.
+            return wait._replace(holders=[*wait.holders, party])
+        return wait
 
     found = find_deadlock(party, _wait_at(store, address), waits_of)
     waits = [f"{owner or lease} -> {resource}" if resource else "..." for (lease, owner), resource in found]
-    # The cycle ends where it began: at the owner name of `party` or, if it has none, at its lease.
-    return " -> ".join([*waits, party[1] or party[0]]) if waits else ""
+    requester_lease, requester_owner = party  # The cycle ends where it began.
+    return " -> ".join([*waits, requester_owner or requester_lease]) if waits else ""
 
 
 def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
@@ -274,33 +278,34 @@ def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
     of its holders.
     """
     holders = [ticket.party for ticket in holders_of(store, address, SEARCH_LIMIT)]
-    # An address is (kind, namespace, name).
-    any_release_suffices = address[0] == "semaphore"
+    kind, _, name = address
+    any_release_suffices = kind == "semaphore"
     if any_release_suffices and len(holders) == SEARCH_LIMIT:
         holders = []  # Too many holders to search. Assume that one of them will release.
-    return WaitEdge(f"{address[0]} {quoted(address[2])}", holders, any_release_suffices)
+    return WaitEdge(f"{kind} {quoted(name)}", holders, any_release_suffices)
 
 
 def propagate_priority(store: Store, ticket: LockTicket) -> None:
     """Pass a waiter's priority on to the lock holders that block it (priority inheritance).
 
     If those holders are themselves waiting for other locks, they move ahead in those wait queues.
-    A ticket without a `fence` is waiting. Rings are skipped, because their `priority` is a position.
+    Rings are skipped, because their `priority` is a position.
     """
     boosted = [ticket]
-    left = MAX_INHERITANCE_VISITS
-    for current in boosted:  # Breadth-first search: the list grows during iteration.
-        for holder in holders_of(store, current.address, MAX_INHERITANCE_VISITS):
+    visits_left = MAX_INHERITANCE_VISITS
+    for waiter in boosted:  # Breadth-first search: the list grows during iteration.
+        for holder in holders_of(store, waiter.address, MAX_INHERITANCE_VISITS):
             for number in list(store.locks.index.parties[holder.party]):
-                if not left:
+                if not visits_left:
                     return
-                left -= 1
-                other = store.locks.tickets.records[number]
-                if not other.fence and other.priority < ticket.priority and other.kind != RING:
-                    with store.locks.tickets.edit(other):
-                        other.priority = ticket.priority
-                    refresh(store, other.address)
-                    boosted.append(other)
+                visits_left -= 1
+                holder_ticket = store.locks.tickets.records[number]
+                is_waiting = not holder_ticket.fence
+                if is_waiting and holder_ticket.priority < ticket.priority and holder_ticket.kind != RING:
+                    with store.locks.tickets.edit(holder_ticket):
+                        holder_ticket.priority = ticket.priority
+                    refresh(store, holder_ticket.address)
+                    boosted.append(holder_ticket)
 
 
 def inherited_priority(store: Store, party: Party) -> int:

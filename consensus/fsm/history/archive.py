@@ -194,9 +194,10 @@ def restore(store: Store, command: RestoreArchive) -> None:
     if task in store.tasks.records or not retention.is_retained(store, footprint):
         return  # The task was retried or purged, or has expired, since the proposer read the archive.
     started = _find_started_copy(store, task, footprint)
+    if started is not None and started.received_parts == 0:
+        return  # The copy is already complete, which resets its count of parts.
     received = 0 if started is None else started.received_parts
-    is_complete = started is not None and not received  # Only a partial copy counts its parts.
-    if is_complete or command.number != received:
+    if command.number != received:
         return
     store.check_live_bytes(len(command.data))
     size_bytes = len(command.data) + (0 if started is None else started.size_bytes)

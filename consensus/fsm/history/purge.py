@@ -35,12 +35,12 @@ def purge(store: Store, command: PurgeTasks) -> Done:
 
 def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
     """Remove the results and errors of purged tasks from the settled conflicts about them."""
-    # A conflict compares the task's outcome in a minority partition (`island`) with that in the cluster. Only a settled
-    # one has an expiry time (`until`).
-    for conflict in [
-        each for each in store.reconciliation.conflicts.records.values() if each.task in purged and each.until
-    ]:
-        with store.reconciliation.conflicts.edit(conflict):
+    conflicts = store.reconciliation.conflicts
+    # Only a settled conflict has an expiry time (`until`).
+    settled = [conflict for conflict in conflicts.records.values() if conflict.task in purged and conflict.until]
+    for conflict in settled:
+        with conflicts.edit(conflict):
+            # `island` and `cluster` are the task's outcomes on the two sides of the partition.
             conflict.island = replace(conflict.island, result=None, error=None)
             conflict.cluster = None
             conflict.detail = ""

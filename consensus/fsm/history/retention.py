@@ -119,7 +119,8 @@ def is_failure_row(task: Task) -> bool:
         return True
     if task.runtime is None:
         return False
-    # The retry of a workflow continues its cancelled child workflows from their journals.
+    # The retry of a workflow continues its cancelled child workflows from their journals. A task has a `lineage` if
+    # another task created it.
     is_cancelled_child = task.state is not SUCCEEDED and task.runtime.has_journal and task.lineage is not None
     return is_cancelled_child or task.runtime.is_needed_for_retry
 
@@ -185,8 +186,8 @@ def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
 def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int | None:
     """Return when an idle cluster needs a log entry to expire a block, or None if that can wait for new rows.
 
-    Expiry cannot wait if the health report depends on it. The report counts the unread signals of retained failures,
-    and warns of a pool that is almost full, so it would otherwise keep warning about rows that have expired.
+    Expiry cannot wait if the health report would keep warning about expired rows. That applies to any failure, because
+    the report counts its unread signals. It applies to other (ordinary) rows only while their pool is almost full.
     """
     ordinary = store.history.index.ordinary
     bounds = store.bounds
@@ -297,13 +298,13 @@ def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> Non
         share.floor = block.last_seq
         # The share's record must keep that floor until the rows would have expired by their age.
         share.floor_age = block.until_age
-    # For each namespace, this has the ascending `end_seq` of the rows that refer to blobs. Dropping a row removes it
-    # from this index, so the loop advances.
+    # This index lists each namespace's rows that refer to blobs, oldest first. `drop` removes a row from the index.
     with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace
     while share.namespace in with_blobs and with_blobs[share.namespace][0] <= share.floor:
         store.history.blob_rows.drop(with_blobs[share.namespace][0])
-    # Nothing is lost early if the block's retention period has ended anyway.
-    if block.until_age > current_age(store) - retention_ms(store, share.is_failure):
+    block_age_ms = current_age(store) - block.until_age
+    is_early = block_age_ms < retention_ms(store, share.is_failure)
+    if is_early:
         report_early_expiry(store, share, block.tasks + block.named_records, limit)
 
 
@@ -382,7 +383,7 @@ def delete_rows(store: Store, footprint: Footprint) -> None:
 
 
 def _mark_purged(store: Store, share: HistoryShare, end_seq: int) -> None:
-    """Set the bit of a row in the bitmap, so that every peer deletes the row from its history."""
+    """Set the bit of a row in the bitmap of purged rows, so that every peer deletes the row from its history."""
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
     block = store.history.purged.records.get(number)
     if block is None:
@@ -390,7 +391,7 @@ def _mark_purged(store: Store, share: HistoryShare, end_seq: int) -> None:
         block = PurgedBlock(number, bytes(PURGED_BLOCK_SIZE // 8))
     bits = bytearray(block.bits)
     bits[bit // 8] |= 1 << (bit % 8)
-    # Note the last marked row of each share, from which `_trim_bitmap` can tell when the block is no longer needed.
+    # The block lists the last marked row of each share. `_trim_bitmap` deletes the block once those rows have expired.
     last_seqs = {(is_failure, namespace): seq for is_failure, namespace, seq in block.last_seqs}
     last_seqs[share.id] = max(end_seq, last_seqs.get(share.id, 0))
     by_share = tuple([(*share_id, seq) for share_id, seq in last_seqs.items()])
@@ -430,18 +431,21 @@ def purged_spans(store: Store) -> list[Span]:
 def _list_marked(block: PurgedBlock) -> Iterator[int]:
     """Yield the `end_seq` of the marked rows. This visits only the bits that are set, which are often few."""
     bits = int.from_bytes(block.bits, "little")
+    first_seq = block.block * PURGED_BLOCK_SIZE
     while bits:
-        lowest = bits & -bits
-        yield block.block * PURGED_BLOCK_SIZE + lowest.bit_length() - 1
-        bits ^= lowest
+        lowest_set_bit = bits & -bits  # For example, 0b0110 gives 0b0010.
+        offset = lowest_set_bit.bit_length() - 1
+        yield first_seq + offset
+        bits ^= lowest_set_bit
 
 
 def spans_of(ends: Iterable[int]) -> list[Span]:
-    """Merge ascending numbers into inclusive ranges."""
+    """Merge ascending numbers into inclusive ranges. For example, 1, 2, 3, 7 become (1, 3) and (7, 7)."""
     spans: list[Span] = []
     for end in ends:
-        first = end
-        if spans and spans[-1][1] == end - 1:
-            first, _ = spans.pop()
-        spans.append((first, end))
+        if spans and spans[-1][1] == end - 1:  # The number continues the last range.
+            first, _ = spans[-1]
+            spans[-1] = (first, end)
+        else:
+            spans.append((end, end))
     return spans

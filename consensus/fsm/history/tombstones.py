@@ -42,9 +42,10 @@ def expire(store: Store, _item: object) -> bool:
         # snapshot rebuilds the queue from the records.
         store.history.tombstones.touch(tombstone.id)
         tombstone.until_elapsed = store.now.elapsed
-    if is_dropped := is_unused(store, tombstone):
-        drop(store, tombstone)
-    return is_dropped
+    if not is_unused(store, tombstone):
+        return False
+    drop(store, tombstone)
+    return True
 
 
 def next_expiry(store: Store, _item: object) -> int | None:

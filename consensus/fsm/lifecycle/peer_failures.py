@@ -77,13 +77,16 @@ def record_recovery(store: Store, task: Task) -> None:
 
 
 def record_return(store: Store, peer: str) -> None:
-    """Record in the report on a peer's latest failure, if any, when the peer first opened a session again."""
+    """Add the time of a peer's return to the report on its latest failure. Only the first return is recorded."""
     reports = store.peer_failures.reports
-    last = max((failure.number for failure in reports.records.values() if failure.peer == peer), default=0)
-    if last and not reports.records[last].returned_elapsed:
-        reports.touch(last)
-        reports.records[last].returned_elapsed = store.now.elapsed
-        _emit(store, "returned", reports.records[last])
+    numbers = [failure.number for failure in reports.records.values() if failure.peer == peer]
+    if not numbers:
+        return
+    latest = reports.records[max(numbers)]
+    if not latest.returned_elapsed:
+        reports.touch(latest.number)
+        latest.returned_elapsed = store.now.elapsed
+        _emit(store, "returned", latest)
 
 
 def _list_unserved_handlers(store: Store, tasks: Sequence[Task]) -> list[str]:
@@ -132,7 +135,7 @@ def add_plan(store: Store, task: Task, planned: PlannedRecovery, action: str = "
         at_elapsed=store.now.elapsed,
     )
     # Build a new list, because a record passed to history may still reference the old one.
-    runtime.plans = [*runtime.plans[1 - MAX_PLANS :], plan]
+    runtime.plans = [*runtime.plans, plan][-MAX_PLANS:]
 
 
 def close_plan(task: Task, outcome: str) -> None:

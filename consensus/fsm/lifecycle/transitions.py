@@ -153,7 +153,8 @@ def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
     if by_timer and task.runtime is not None and task.runtime.has_journal:
         task.runtime.position = replace(task.runtime.position, is_woken_by_timer=True)
     # A stalled task keeps its reason while it is tried again, so that operators still see it.
-    task.reason = task.reason if task.reason in RETRIED_HOLDS else ""
+    if task.reason not in RETRIED_HOLDS:
+        task.reason = ""
     store.enter(task)
     record_event(store, task, "ready")
 

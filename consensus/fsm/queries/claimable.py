@@ -138,7 +138,7 @@ class ClaimableTasks:
         self._forget_changes()
 
     def update(self) -> None:
-        """Take account of the log entry that has just been applied."""
+        """Update the counts of claimable tasks for the log entry that has just been applied."""
         store = self._store
         statuses = self._statuses
         added = store.ready.added
@@ -149,6 +149,7 @@ class ClaimableTasks:
             return
         self._changed_pools.clear()
         # First follow the tasks that have come and gone, and then the changes that concern whole classes.
+        # A class's `code` records which peers lack the code for each task. It is None if all tasks need the same code.
         for key, task_class in removed.items():
             if (code := statuses[task_class].code) is not None:
                 code.remove(key)
@@ -182,7 +183,8 @@ class ClaimableTasks:
                 with_code = self._router.sessions_for(task)
                 code.record(key, tuple([peer for peer in self._store.sessions.records if peer not in with_code]))
                 # Checking only the version costs the same for every task. Checking the arguments depends on their size.
-                budget -= max(MIN_CHECK_BYTES, CHECK_OVERHEAD_BYTES + reads_arguments * len(task.current_args))
+                argument_bytes = len(task.current_args) if reads_arguments else 0
+                budget -= max(MIN_CHECK_BYTES, CHECK_OVERHEAD_BYTES + argument_bytes)
                 if budget <= 0:
                     break
             self._count(task_class, self._statuses[task_class])
@@ -280,7 +282,7 @@ class ClaimableTasks:
                 awaited.add(("namespace", task.namespace))
             elif reason == NO_FREE_PEER:
                 awaited.add(RESOURCES_SCOPE)
-        # The class is evaluated again after a change in any scope that it belongs to, not only after a pause.
+        # A change in any of these scopes causes a new evaluation. They are the same scopes that a pause can name.
         scopes = pauses.pause_scopes(task.namespace, task.queue, handler)
         # Freed resources can unblock a class that waits for them, and taken ones can block a class that can start now.
         if RESOURCES_SCOPE in awaited or (pools and task.options is not None and task.options.requires):
@@ -303,9 +305,12 @@ class ClaimableTasks:
         """
         # `_awaited` counts the classes that wait for each scope. Adjust it for those that this class gains or loses.
         for scope in awaited ^ status.awaited:
-            self._awaited.adjust(scope, 1 if scope in awaited else -1)
-            # The peers must learn at once that the end of a running attempt can now make this class claimable.
-            self.has_news |= scope in awaited
+            if scope in awaited:
+                self._awaited.adjust(scope, 1)
+                # The peers must learn at once that the end of a running attempt can now make this class claimable.
+                self.has_news = True
+            else:
+                self._awaited.adjust(scope, -1)
         if scopes != status.scopes:
             for scope in status.scopes:
                 del self._by_scope[scope][task_class]

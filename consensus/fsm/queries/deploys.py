@@ -30,7 +30,8 @@ def find_expected_types(store: Store, task: Task) -> bytes:
     for types in replaced_since:
         if accepts_arguments(Declaration(task.handler, types.signature), task.args):
             return types.digest
-    # If the types of the submission are among those that have just rejected the arguments, no deploy is to blame.
-    # Returning the current digest makes the task fail instead of being held.
-    was_always_invalid = any(types.digest == task.types_digest for types in replaced_since)
-    return handler.declared.types_digest if was_always_invalid else task.types_digest
+    if any(types.digest == task.types_digest for types in replaced_since):
+        # The loop has tried the types with which the task was submitted, so the arguments were never valid. The
+        # current digest makes the task fail instead of being held.
+        return handler.declared.types_digest
+    return task.types_digest

@@ -61,7 +61,8 @@ class HoldQueries:
             # The run of a schedule is its own root, so this asks whether the run itself is held.
             if run in store.held.by_root.get(run, ()):
                 return BlockedSchedule(schedule, run, store.tasks.records[run])
-            for held in self._search(run, run, is_readable, MAX_EXAMINED_PER_RUN):
+            held = next(self._search(ancestor=run, root=run, is_readable=is_readable, limit=MAX_EXAMINED_PER_RUN), None)
+            if held is not None:
                 return BlockedSchedule(schedule, run, held)
         return None
 
@@ -112,7 +113,7 @@ def _waits_for_runs(schedule: ScheduleRecord, run_count: int) -> bool:
     """Return whether the next run of a schedule cannot start until an unfinished run ends."""
     if schedule.paused or schedule.spec.overlap == "replace":
         # A paused schedule has no next occurrence, and with `replace`, the next occurrence cancels the earlier run. In
-        # both cases, only a run that is already queued has to wait.
+        # both cases, only a queued run can be waiting. It is releasable if it starts once the earlier runs have ended.
         return schedule.has_releasable_run
     # `allow` lets up to `MAX_LIVE` runs overlap. The remaining policies start no run while another is unfinished.
     return schedule.spec.overlap != "allow" or run_count >= MAX_LIVE

@@ -71,9 +71,11 @@ def assignment_candidates(
     found: list[Task] = []
     starved_count = 0
     for seq in store.ready.iter_seqs(candidates, handlers, select):
-        if seq not in starved or starved_count < MAX_STARVED_CLASSES:
+        if seq not in starved:
             found.append(by_seq[seq])
-            starved_count += seq in starved
+        elif starved_count < MAX_STARVED_CLASSES:
+            found.append(by_seq[seq])
+            starved_count += 1
         if len(found) - starved_count == limit:
             break
     return found

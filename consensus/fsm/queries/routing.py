@@ -215,16 +215,14 @@ class ArgumentRouter:
         route = {peer: "" for peer in with_version if _accepts(record.declaration_on(peer), versions[peer], args)}
         if not route and with_version:
             # The version that the rollout selects rejects the arguments everywhere, so try its other version.
-            route = {
-                session.peer: version
-                for session in serving
-                for version in allowed_versions(store, task, session)
-                if _accepts(record.declaration_on(session.peer), version, args)
-            }
-        # If no live peer accepts the arguments, ask the latest declaration. It is checked for no particular peer ("").
-        if route or _accepts(record.declared, version_for(store, task, ""), args):
+            for session in serving:
+                for version in allowed_versions(store, task, session):
+                    if _accepts(record.declaration_on(session.peer), version, args):
+                        route[session.peer] = version
+        if route:
             return route
-        return None
+        # No live peer accepts the arguments, so ask the latest declaration. It is checked for no particular peer ("").
+        return {} if _accepts(record.declared, version_for(store, task, ""), args) else None
 
 
 def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
@@ -233,7 +231,8 @@ def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
         return task.id, False, 0
     # A workflow's version and arguments change when it starts and restarts. Both add a timeline event, so `event_count`
     # changes too.
-    return task.id, task.runtime.failure_handler.is_active, task.event_count if task.runtime.has_journal else 0
+    workflow_event_count = task.event_count if task.runtime.has_journal else 0
+    return task.id, task.runtime.failure_handler.is_active, workflow_event_count
 
 
 def _accepts(declaration: Declaration | None, version: str, args: bytes) -> bool:

@@ -120,9 +120,9 @@ class CallFilter(msgspec.Struct, frozen=True):
         """Return whether each given criterion is met by the task itself or by one of the calls that made it fail."""
         calls = (describe_as_call(task), *failed_calls_of(task), *list_skip_causes(task))
         return (
-            self.handler in (None, *[call.handler for call in calls])
-            and self.queue in (None, *[call.queue for call in calls])
-            and self.error in (None, *[call.error for call in calls])
+            (self.handler is None or self.handler in [call.handler for call in calls])
+            and (self.queue is None or self.queue in [call.queue for call in calls])
+            and (self.error is None or self.error in [call.error for call in calls])
         )
 
 
@@ -168,9 +168,13 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     """Whether `failure_group` also selects the tasks that were skipped for a failure of that group."""
 
     def widen_for_retry(self) -> "TaskFilter":
-        """Return a filter that also selects the workflows and dependents that the matching failures have made fail."""
-        call = CallFilter(self.handler, self.queue, self.error)
-        failed_call = None if call == CallFilter() else call
+        """Return a filter that also selects the workflows and dependents that failed because of a matching task.
+
+        The handler, queue and error move to `failed_call`, which tests both a task and the causes of its failure. For
+        example, a filter for the handler `charge` then also selects a workflow that failed in a call of `charge`.
+        """
+        has_call_criteria = self.handler is not None or self.queue is not None or self.error is not None
+        failed_call = CallFilter(self.handler, self.queue, self.error) if has_call_criteria else None
         return msgspec.structs.replace(
             self, handler=None, queue=None, error=None, failed_call=failed_call, includes_skipped=True
         )
@@ -321,7 +325,8 @@ def _candidates(store: Store, task_filter: TaskFilter, below: int) -> Iterator[T
         seqs = store.graph.descendants.get(task_filter.root)
     else:
         return map(store.tasks.records.__getitem__, store.tasks.records.seqs.below(below))
-    return map(store.by_seq.__getitem__, () if seqs is None else seqs.irange(None, below - 1, reverse=True))
+    newest_first = () if seqs is None else seqs.irange(None, below - 1, reverse=True)
+    return map(store.by_seq.__getitem__, newest_first)
 
 
 def reason_of(store: Store, task: Task) -> str:
@@ -334,7 +339,8 @@ def reason_of(store: Store, task: Task) -> str:
 def counts(store: Store) -> dict[str, dict[State, int]]:
     """Count unfinished tasks by queue and state, in all namespaces together, omitting zero counts."""
     by_queue: dict[str, dict[State, int]] = {}
-    for state, queue, count in sorted((state, queue, count) for (_, queue), state, count in queue_counts(store)):
+    rows = [(state, queue, count) for (_namespace, queue), state, count in queue_counts(store)]
+    for state, queue, count in sorted(rows):
         states = by_queue.setdefault(queue, {})
         states[state] = states.get(state, 0) + count
     return by_queue

@@ -68,9 +68,8 @@ class WorkflowQueries:
         store = self._store
         record = self.get(task) or WorkflowRecord(task)
         is_full = journals.used_fraction(store, record) >= 1
-        # `room` is the number of entries that calls may still add. `length` includes signals and observations, which
-        # do not count towards the limit, so they are added back.
-        room = 0 if is_full else store.bounds.journal_entries - record.length + record.signals + record.observations
+        # `room` is the number of entries that calls may still add. Signals and observations do not use up any of it.
+        room = 0 if is_full else store.bounds.journal_entries - (record.length - record.signals - record.observations)
         try:
             entries = tuple(journals.read(store, record, start, limit_bytes))
         except msgspec.DecodeError as error:

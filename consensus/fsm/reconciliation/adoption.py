@@ -55,9 +55,11 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     outcome = outcome_of(offline_result)
     if outcome is None:  # `reconcile` has already rejected such a malformed result.
         return
-    if task.state is RUNNING and offline_result.fence == task.fence and offline_result.attempts == 1:
-        # The attempt started before the network partition, and its fencing token is still valid. A rejection is
-        # dropped, because the calling command may already have changed the state, and so cannot be rejected any more.
+    began_with_running_attempt = task.state is RUNNING and offline_result.fence == task.fence
+    was_retried_offline = offline_result.attempts != 1
+    if began_with_running_attempt and not was_retried_offline:
+        # The result is that of the running attempt, which therefore finishes in the ordinary way. A rejection is
+        # ignored, because the calling command may already have changed the state, and so cannot be rejected any more.
         rejection_of(attempts.finish, store, Finish(task.id, task.fence, offline_result.ops))
         return
     _begin(store, task, offline_result)
@@ -72,8 +74,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     else:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
     if task.runtime is not None and task.id in store.tasks.records:
-        # `island_stamp` says that the task's outcome comes from a minority partition, and when it was reached. This
-        # task will run again, and its next attempt is an ordinary one.
+        # The task is still unfinished, so remove the mark that says that its outcome comes from a minority partition.
         task.runtime.island_stamp = 0
 
 
@@ -112,8 +113,8 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
     # If the first attempt has a fencing token, it started before the network partition and is already counted.
-    attempts = task.started_attempts + offline_result.attempts - (1 if offline_result.fence else 0)
-    task.attempt = max(task.attempt, attempts)
+    uncounted_attempts = offline_result.attempts - 1 if offline_result.fence else offline_result.attempts
+    task.attempt = max(task.attempt, task.started_attempts + uncounted_attempts)
     task.delegated = False
     task.failures += offline_result.attempts - 1  # All attempts before the last one have failed.
     task.state = RUNNING

@@ -225,9 +225,10 @@ def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
     if store.knows_task(conflict.task):
         return store.find_task(conflict.task)
     task = unpack_task(conflict.record) if conflict.record else None
-    # A task cannot be revived if a newer one has taken its idempotency key.
-    if task is None or is_purged(store, task.end_seq) or (task.key and (task.namespace, task.key) in store.tasks.keys):
+    if task is None or is_purged(store, task.end_seq):
         return None
+    if task.key and (task.namespace, task.key) in store.tasks.keys:
+        return None  # A newer task has taken the idempotency key, so this task cannot return to the state.
     return task
 
 

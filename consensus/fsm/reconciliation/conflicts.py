@@ -93,7 +93,9 @@ def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
     if task.state not in TERMINAL_STATES or not is_plausible(store, task):
         return None
     is_same_key = new is not None and bool(new.key) and (task.namespace, task.key) == (new.namespace, new.key)
-    return task if (task.id == offline_result.task or is_same_key) and not is_purged(store, task.end_seq) else None
+    if task.id != offline_result.task and not is_same_key:
+        return None
+    return None if is_purged(store, task.end_seq) else task
 
 
 def _cause_of(task: Task) -> Cause:
@@ -141,11 +143,13 @@ def create(
     assert match.cause is not None
     store.now.reconciled += 1
     task = match.task
-    # The namespace, handler and principal come from `known`, which prefers the cluster's record. The options come from
-    # `submitted`, which prefers the submission with which the uploaded attempt ran. Both are None if neither exists.
+    # The namespace, handler and principal come from the cluster's record, if there is one.
     known = task if task is not None else offline_result.new
+    # The policy comes from the submission with which the uploaded attempt ran.
     submitted = offline_result.new or task
-    options = (submitted and submitted.options and submitted.options.partition) or DEFAULT_OPTIONS
+    options = DEFAULT_OPTIONS
+    if submitted is not None and submitted.options is not None and submitted.options.partition is not None:
+        options = submitted.options.partition
     conflict = ConflictRecord(
         store.now.reconciled,
         episode.key,
@@ -254,10 +258,13 @@ def _island_side(offline: OfflineResult) -> ConflictSide:
     """Summarize an uploaded result for a conflict record."""
     outcome = outcome_of(offline)
     # The attempt has ended, so its end stamp must not be 0, which `cluster_side` uses for an unfinished task.
-    attempt = (offline.peer, offline.attempts, offline.started_stamp, max(1, offline.ended_stamp))
+    ended = max(1, offline.ended_stamp)
     if isinstance(outcome, SetResult):
-        return ConflictSide(State.SUCCEEDED, *attempt, outcome.result)
-    return ConflictSide(State.FAILED, *attempt, None, None if outcome is None else outcome.error)
+        return ConflictSide(
+            State.SUCCEEDED, offline.peer, offline.attempts, offline.started_stamp, ended, outcome.result
+        )
+    error = None if outcome is None else outcome.error
+    return ConflictSide(State.FAILED, offline.peer, offline.attempts, offline.started_stamp, ended, error=error)
 
 
 class ReconciliationQueries:

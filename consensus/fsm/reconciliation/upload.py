@@ -46,12 +46,14 @@ def reconcile(store: Store, command: Reconcile) -> Done:
     outcomes = ["duplicate"] * (len(command.results) - len(fresh))
     store.reconciliation.episodes.touch(episode.key)
     for offline_result in fresh:
-        # The first new result was checked before any change. If a later one is not admissible, the command cannot be
-        # rejected any more, because it has changed the state. It returns a shorter list instead.
-        if episode.uploaded > uploaded and rejection_of(_check_admissible, store, command, offline_result):
+        # The first new result was checked above. A later result cannot reject the command, because the state has
+        # already changed, so the command returns the outcomes that it has so far.
+        is_later_result = episode.uploaded > uploaded
+        if is_later_result and rejection_of(_check_admissible, store, command, offline_result):
             return Done(outcomes)
         outcomes.append(_reconcile_one(store, episode, offline_result))
         episode.uploaded += 1
+    # `uploaded_stamp` is 0 until the peer's last batch has been applied.
     if fresh or not episode.uploaded_stamp:
         # The network partition may have continued since the first upload, so update its details. A command that only
         # repeats results of a completed upload leaves them as they are.
@@ -59,7 +61,7 @@ def reconcile(store: Store, command: Reconcile) -> Done:
     if command.last and not episode.uploaded_stamp:
         episode.uploaded_stamp = store.now.stamp
         # This closes the record if no conflict is open.
-        episodes.count_open_conflicts(store, episode, 0)
+        episodes.count_open_conflicts(store, episode, change=0)
     return Done(outcomes)
 
 

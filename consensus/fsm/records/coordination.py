@@ -142,7 +142,8 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
 
         For a semaphore it includes the idempotency key, because each new request acquires additional permits.
         """
-        return *self.address, *self.party, self.keys[0] if self.kind == "semaphore" else ""
+        idempotency_key = self.keys[0] if self.kind == "semaphore" else ""
+        return *self.address, *self.party, idempotency_key
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -200,7 +201,8 @@ class LockIndex:
         else:
             self.waiters.adjust(address, ticket.rank, change)
         self.addresses.include(address, self.is_in_use(address))
-        # A holder without a hold limit still has the `until` of its wait, which no longer applies.
+        # `until` is the time at which a waiter times out, or at which a holder reaches its maximum hold time
+        # (`hold_ms`). A holder without that limit still has the `until` of its wait, which no longer applies.
         has_timer = ticket.hold_ms if ticket.fence else ticket.until
         if has_timer:
             self.timeouts.adjust((ticket.until, number), change)
@@ -209,8 +211,8 @@ class LockIndex:
         self.parties.adjust(ticket.party, number, change)
         if ticket.is_revoked:
             self.revoked.adjust(ticket.lease, number, change)
-        # Only the tickets of a request for several locks are listed. Such a ticket either follows the request's first
-        # ticket, or has further locks to acquire.
+        # A request for several locks creates one ticket per lock. `first` is the number of its first ticket, and
+        # `remaining` has the locks that it acquires next. `by_request` omits the requests for a single lock.
         if ticket.first != number or ticket.remaining:
             self.by_request.adjust(ticket.first, number, change)
 

@@ -65,12 +65,15 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     def can_expire(self, peer: str, *, is_member: bool) -> bool:
         """Return whether an offline peer's declaration of this schedule may be dropped.
 
-        The declaration of a peer that has left the cluster may always be dropped. That of a member may be dropped only
-        if it is `outdated`, which means that another peer has stopped declaring the schedule in the meantime. Even
-        then, a paused schedule is kept, so that it is still paused if the member returns with the same code.
+        A declaration is `outdated` if another peer has stopped declaring the schedule in the meantime. A paused
+        schedule is kept even then, so that it is still paused if the member returns with the same code.
         """
         source = self.source_of(peer)
-        return source is not None and (not is_member or (source.outdated and not self.paused))
+        if source is None:
+            return False
+        if not is_member:
+            return True
+        return source.outdated and not self.paused
 
     @property
     def has_releasable_run(self) -> bool:
@@ -113,7 +116,11 @@ class ScheduleIndex:
         """The active schedules that wait for the leader to compute their next occurrence."""
 
     def adjust(self, schedule: ScheduleRecord, change: int) -> None:
-        """Add or remove a schedule, according to what must happen to it next."""
+        """Add a schedule to the indexes if `change` is 1, or remove it if `change` is -1.
+
+        A schedule is `releasable` if it has a queued run that can start now, because all earlier runs have ended. A
+        paused schedule can be releasable too, because a pause does not stop a manually triggered run.
+        """
         if schedule.has_releasable_run and schedule.full_name not in self.runs:
             self.releasable.adjust(schedule.address, change)
         if schedule.paused:
@@ -122,7 +129,7 @@ class ScheduleIndex:
             self.due.adjust((schedule.next_ms, schedule.address), change)
         elif schedule.problem:  # The next occurrence could not be computed.
             self.stalled.adjust(schedule.address, schedule, change)
-        else:
+        else:  # The leader has yet to compute the next occurrence.
             self.uncomputed.adjust(schedule.address, schedule, change)
 
     def adjust_run(self, full_name: str, run: TaskId, change: int) -> None:

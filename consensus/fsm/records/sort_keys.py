@@ -128,8 +128,9 @@ def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts])
     Each queue has the `order_key`s of one scheduling class or throttle. `ready_before` is in cluster monotonic time.
     Return None if there is no such task.
     """
-    # The search keeps the lowest (ready time, `seq`). If that is still `limit` at the end, no task was old enough.
-    oldest = limit = with_seq(ready_before, 0)
+    # `limit` and `oldest` each pack a ready time and a `seq`. Only a task below `limit` is old enough.
+    limit = with_seq(ready_before, 0)
+    oldest = limit
     for keys in queues:
         # The result is a task to promote, so a queue that already has enough promoted tasks is skipped.
         if not keys.head or keys.bisect_left(_end_of(PROMOTED)) >= MAX_PROMOTED:
@@ -139,7 +140,7 @@ def oldest_below(priority: int, ready_before: int, queues: Iterable[SortedInts])
         while position < len(keys):
             first = keys[position]
             lower = priority_in(first)
-            # Without its priority, a key sorts by the time at which the task became ready.
+            # The sum removes the priority from the key, which leaves the ready time and the `seq`.
             oldest = min(oldest, first + lower * PRIORITY_UNIT)
             position = keys.bisect_left(_end_of(lower))
     return None if oldest == limit else seq_in(oldest)

@@ -66,8 +66,9 @@ class SortedIndex(Generic[T]):
         head = self.head
         if self._tail is not None and value > head[-1]:
             self._tail.remove(value)
-            self._tail = self._tail or None
+            self._tail = self._tail or None  # An empty tail is stored as None.
             return
+        # The bisection finds the position, and `index` raises ValueError if the value is absent.
         del head[head.index(value, bisect_left(head, value))]
         # Readers look only at `head`, so it may be empty only if the whole index is.
         if not head and self._tail is not None:
@@ -151,7 +152,7 @@ class Groups(dict[K, list[T]]):
     """A sorted, non-empty list of values for each key."""
 
     def adjust(self, key: K, value: T, change: int) -> None:
-        """Add a value to a group if `change` is 1, or remove it if it is -1. It must then be present."""
+        """Add a value to a group if `change` is 1, or remove a value that the group contains if `change` is -1."""
         values = self.setdefault(key, [])
         if change > 0:
             insort(values, value)

@@ -55,7 +55,11 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
 
 
 def blobs_in(*parts: object) -> list[BlobId]:
-    """Return the blobs to which the values in commands, or in their parts, refer."""
+    """Return the IDs of the blobs that the given commands, or parts of commands, refer to.
+
+    Only an encoded value (`bytes`) can contain a reference. For each type that can hold such values, `_PARTS` has a
+    function that lists the parts to search next, such as the tasks of a `Submit`. Other types are ignored.
+    """
     found: list[BlobId] = []
     for each in parts:
         part = read_command(each.command) if isinstance(each, commands.IdempotentCommand) else each
@@ -82,9 +86,9 @@ def check_capacity(store: Store, namespace: str, size_bytes: int) -> None:
     """Reject a request if that many more bytes would exceed the cluster's limit or the namespace's quota."""
     index = store.blob_index
     settings = store.namespaces.records.get(namespace)
-    if settings is not None and 0 < settings.blob_bytes < index.size_in(namespace) + size_bytes:
+    limit = 0 if settings is None else settings.blob_bytes  # 0 means that the namespace has no quota.
+    if limit > 0 and index.size_in(namespace) + size_bytes > limit:
         used = index.size_in(namespace)
-        limit = settings.blob_bytes
         raise Rejection("quota.blobs", field="namespace", namespace=namespace, size=size_bytes, used=used, limit=limit)
     if index.size_bytes + size_bytes > store.bounds.blob_bytes:
         raise Rejection("blobs_full", size=size_bytes, limit=store.bounds.blob_bytes)
@@ -95,10 +99,11 @@ def add(store: Store, command: AddBlobs) -> None:
     sizes: Counter[str] = Counter()
     for blob in set(command.blobs) - store.blobs.records.keys():
         sizes[namespace_of(blob)] += size_of(blob)
-    # The last item has no namespace, and checks the total against the cluster's limit.
-    for namespace, size_bytes in [*sorted(sizes.items()), ("", sizes.total())]:
+    for namespace, size_bytes in sorted(sizes.items()):
         if size_bytes:
             check_capacity(store, namespace, size_bytes)
+    if sizes.total():  # The new blobs of all namespaces together must also fit within the cluster's limit.
+        check_capacity(store, namespace="", size_bytes=sizes.total())
     for blob in command.blobs:
         record = store.blobs.records.get(blob)
         if record is None:
@@ -113,11 +118,13 @@ def add(store: Store, command: AddBlobs) -> None:
 
 
 def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
-    """End one pending upload for each item of `blobs`, which lists the references of a command that has succeeded.
+    """End one pending upload for each blob reference in a command that has succeeded.
 
-    A pending upload keeps a blob that nothing refers to yet. The records of the command now do that instead.
+    A pending upload protects a blob from deletion until a command refers to the blob. From then on, the records that
+    the command has created protect the blob.
     """
-    for record in map(store.blobs.records.__getitem__, blobs):
+    for blob in blobs:
+        record = store.blobs.records[blob]
         if record.uploads:
             _count_upload(store, record, -1)
 
@@ -177,7 +184,10 @@ def history_budget(store: Store, is_failure: bool) -> int:
     Failures may keep half of the limit, and the other rows half of what the failures leave. With a limit of 100 MB and
     20 MB in failures, the budget is 50 MB for the failures and 40 MB for the other rows.
     """
-    return max(0, store.bounds.blob_bytes - (0 if is_failure else store.blob_index.failures.size_bytes)) // 2
+    available = store.bounds.blob_bytes
+    if not is_failure:
+        available -= store.blob_index.failures.size_bytes
+    return max(0, available) // 2
 
 
 def _is_over_budget(store: Store, is_failure: bool) -> bool:

@@ -64,16 +64,17 @@ def _tripped_for(store: Store, task: Task) -> list[Breaker]:
 
 def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
     """Count an attempt in the circuit breakers of its handler and its peer. Call this before `task.peer` is cleared."""
-    rule = store.bounds.peer_breaker
+    peer_rule = store.bounds.peer_breaker
     records = store.breakers.records
     handler = task.current_handler
     # A breaker has no record until an attempt fails, so that healthy handlers cost nothing.
     if totals.failed or ("handler", handler) in records:
         _update_breaker(store, "handler", handler, task.fence, totals)
-    # Any failure creates or extends the `ALL_PEERS` marker, if peers have breakers (`rule`). While it exists, the
-    # outcomes of all peers are counted, so that they can be compared. A peer with a record is counted in any case.
-    if rule is not None and totals.failed:
-        _set_due(store, _get_or_create(store, "peers", "", rule), store.now.elapsed + rule.window_ms)
+    # For one window after any failure, the outcomes of all peers are counted, so that the peers can be compared. The
+    # `ALL_PEERS` record marks that period.
+    if peer_rule is not None and totals.failed:
+        marker = _get_or_create(store, "peers", "", peer_rule)
+        _set_due(store, marker, store.now.elapsed + peer_rule.window_ms)
     if ALL_PEERS in records or ("peer", task.peer) in records:
         _update_breaker(store, "peer", task.peer, task.fence, totals)
 
@@ -94,6 +95,7 @@ def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, tota
     was_probe = breaker.state == "half_open" and fence in breaker.probe_fences
     if breaker.state == "closed":
         _count(store, breaker, totals)
+    # One failed probe reopens a half-open breaker. A closed breaker opens only if its window has too many failures.
     if totals.failed and (was_probe or (breaker.state == "closed" and _should_open(store, breaker))):
         _set_state(store, breaker, "open", store.now.elapsed + rule.open_ms)
         breaker.opened += 1
@@ -110,7 +112,9 @@ def rule_of(store: Store, kind: str, name: str) -> BreakerRule | None:
     if kind != "handler":
         return store.bounds.peer_breaker
     declared = store.declaration_of(name)
-    return (declared and declared.breaker) or store.bounds.handler_breaker
+    if declared and declared.breaker:
+        return declared.breaker
+    return store.bounds.handler_breaker
 
 
 def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule) -> Breaker:
@@ -125,15 +129,15 @@ def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule
 def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
     """Add an outcome to the window of a closed breaker, and set the time at which its record is deleted.
 
-    A handler's record is kept for one window after its last failure. A peer's record expires together with the
-    `ALL_PEERS` marker, one window after the last failure on any peer, so that all peers' records cover the same period.
+    A handler's record is kept for one window after its last failure. The `ALL_PEERS` marker is a record that is kept
+    for one window after the last failure on any peer. Each peer's record is deleted together with the marker, so that
+    the records of all peers cover the same period.
     """
     elapsed = store.now.elapsed
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
     marker = store.breakers.records.get(ALL_PEERS) if breaker.kind == "peer" else None
     if marker is None:
-        # This is a handler's breaker, or a peer's whose marker has expired. The latter needs a timer even after a
-        # success, because its record may be new and would otherwise never expire.
+        # Without the marker, a peer's record needs a deletion time even after a success, because the record may be new.
         if totals.failed or breaker.kind == "peer":
             _set_due(store, breaker, elapsed + breaker.rule.window_ms)
     elif breaker.due != marker.due:

@@ -34,18 +34,19 @@ class KvChanges(msgspec.Struct):
 
 
 def change(store: Store, command: ChangeValue) -> Done:
-    """Apply a client's write. The result has the new version, or "" after a deletion, and a counter's new value."""
+    """Apply a client's write, and return the key's new version. An increment also returns the counter's new value."""
     changes = plan_changes(store, [command.change])
     apply_changes(store, changes, "", command.principal)
     (record,) = changes.after.values()
-    if record is None:
+    if record is None:  # A deleted key has no version.
         return Done([""])
-    counted = [record.value.decode()] if isinstance(command.change, IncrementValue) else []
-    return Done([str(record.version), *counted])
+    if isinstance(command.change, IncrementValue):
+        return Done([str(record.version), record.value.decode()])
+    return Done([str(record.version)])
 
 
 def plan_changes(store: Store, writes: list[Change]) -> KvChanges:
-    """Validate a batch of changes without modifying the state."""
+    """Validate a batch of writes, and return the record that each key will have. The state is not modified."""
     check_owned(store, [write.namespace for write in writes])
     changes = KvChanges()
     for write in writes:
@@ -56,7 +57,8 @@ def plan_changes(store: Store, writes: list[Change]) -> KvChanges:
             changes.after[key] = None
             continue
         old = changes.after.get(key, store.values.records.get(key))
-        new = changes.after[key] = _record_of(store, write) if isinstance(write, PutValue) else _increment(old, write)
+        new = _record_of(store, write) if isinstance(write, PutValue) else _increment(old, write)
+        changes.after[key] = new
         changes.versions += 1
         new.version = store.now.version + changes.versions
         new.stamp = store.now.stamp
@@ -91,7 +93,9 @@ def _record_of(store: Store, change: PutValue) -> KvRecord:
     if change.session:
         store.leases.check_alive(change.session)
     until = store.age + change.ttl_ms if change.ttl_ms else 0
-    return KvRecord(namespace, key, change.value, 0, 0, "", "", until, change.session)
+    return KvRecord(
+        namespace, key, change.value, version=0, stamp=0, task="", principal="", until=until, session=change.session
+    )
 
 
 def delete(store: Store, old: KvRecord, kind: str = "expired") -> None:
@@ -103,7 +107,7 @@ def delete(store: Store, old: KvRecord, kind: str = "expired") -> None:
 def _increment(old: KvRecord | None, change: IncrementValue) -> KvRecord:
     """Return the record of a counter after an increment. A missing counter starts at 0."""
     # The caller fills in the version and the author. An existing counter keeps its expiry time and its session.
-    old = old or KvRecord(change.namespace, change.key, b"0", 0, 0, "", "")
+    old = old or KvRecord(change.namespace, change.key, value=b"0", version=0, stamp=0, task="", principal="")
     digits = old.value.removeprefix(b"-")
     # The length is checked first, because `int` raises an error for a very long number.
     if not digits.isdigit() or len(digits) > len(str(COUNTER_MAX)):
@@ -121,7 +125,8 @@ def _check_version(store: Store, change: Change) -> None:
     namespace = change.namespace
     key = change.key
     record = store.values.records.get((namespace, key))
-    if (version := 0 if record is None else record.version) != change.expect:
+    version = 0 if record is None else record.version
+    if version != change.expect:
         raise Rejection(
             "version_mismatch", field="expect", key=key, namespace=namespace, actual=version, expected=change.expect
         )

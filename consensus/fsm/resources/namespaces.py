@@ -82,13 +82,15 @@ def _count_by_namespace(store: Store, tasks: Iterable[NewTask]) -> list[tuple[Na
 def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_child: bool) -> None:
     """Reject `count` new tasks if their namespace is closed, has too many unfinished tasks or exceeds its rate.
 
-    See `check_quotas` for `is_only_child`. The two burst checks reject a request that could never fit, with another
-    code than one that only has to wait.
+    `namespace.live` limits the unfinished tasks, and `namespace.rate` the submissions per second. 0 means no limit.
+    Each limit has two checks. The burst check rejects a request that is too large even for an idle namespace. The
+    second check rejects a request that can succeed later.
     """
     name = namespace.name
     check_open(store, name)
     _check_live_burst(namespace, count)
     live = store.live_in(name) + store.staging.index.namespaces.get(name, 0)
+    # If workflows fill the quota, a workflow's only unfinished child may exceed it. Otherwise, no workflow could end.
     is_exempt = is_only_child and _is_filled_by_workflows(store, namespace)
     if namespace.live and live + count > namespace.live and not is_exempt:
         raise Rejection("quota", field="namespace", namespace=name, live=live, count=count, limit=namespace.live)

@@ -20,8 +20,8 @@ def pause(store: Store, command: Pause) -> None:
 
     If the command drains a peer, it also sets a new deadline for that peer's running attempts to finish.
     """
-    # A pause of the cluster has no name, and every other pause needs one.
-    if bool(command.name) == (command.kind == "cluster"):
+    needs_name = command.kind != "cluster"
+    if bool(command.name) != needs_name:
         raise Rejection("malformed.pause_name", field="name")
     if command.drain_ms is not None and command.kind != "peer":
         raise Rejection("malformed.drain", field="kind")

@@ -45,7 +45,7 @@ SMOOTHING_BITS = 3
 
 def record_run_time(store: Store, task: Task) -> None:
     """Add a successful attempt to the moving average of its handler's run time."""
-    # A task without a runtime cannot be running its failure handler, so the property need not be called.
+    # This equals `task.current_handler`, but saves the call of that property for a task without a runtime.
     handler = task.handler if task.runtime is None else task.current_handler
     duration = attempt_duration_ms(task, store.now.stamp) << FRACTION_BITS
     known = store.run_times.records.get(handler)
@@ -172,12 +172,12 @@ class Urgency(msgspec.Struct, frozen=True, gc=False):
     latest_ms: int
 
 
-def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
+def propagate_urgency(store: Store, waiting: list[Task], first_new_seq: int) -> None:
     """Pass the priorities and deadlines of the `waiting` tasks on to the tasks that they depend on, recursively.
 
-    Tasks with a sequence number of at least `first` belong to the submission that is being applied. Those that have
-    dependencies are in `waiting` themselves, and each is processed after its dependents, so one pass is enough for
-    them. Older tasks are followed only if they have changed, and at most `MAX_VISITS` of them.
+    The tasks from `first_new_seq` on belong to the submission that is being applied. Those that have dependencies are
+    all in `waiting`, so the outer loop visits each of them once, after its dependents. The inner loop follows the older
+    tasks whose urgency has changed, and stops after `MAX_VISITS` of them.
     """
     budget = MAX_VISITS
     for task in waiting if len(waiting) == 1 else _dependents_first(waiting):
@@ -188,7 +188,7 @@ def propagate_urgency(store: Store, waiting: list[Task], first: int) -> None:
             for dependency in _list_unfinished(store, current.after):
                 # A running task has left the queue, so urgency cannot make it start earlier.
                 has_changed = dependency.state is not RUNNING and _inherit(store, dependency, urgency)
-                if has_changed and dependency.seq < first:  # The outer loop visits the tasks of this submission.
+                if has_changed and dependency.seq < first_new_seq:
                     budget -= 1
                     stack.append(dependency)
 
@@ -226,12 +226,12 @@ def urgency_of(store: Store, task: Task) -> Urgency:
 def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
     """Let `task` inherit the priority and deadline of a dependent task, and return whether anything changed."""
     old = (task.runtime or EMPTY_RUNTIME).inherited
-    # The task must finish by the time at which the dependent must start, so its own run time is subtracted. The result
-    # stays above 0, which means "no deadline".
+    # `latest_ms` is the time by which a task must start, or 0 if there is no deadline. This task must finish before the
+    # dependent starts, so its own run time is subtracted.
     latest_ms = max(1, urgency.latest_ms - expected_ms(store, task.current_handler)) if urgency.latest_ms else 0
     is_higher = urgency.priority > effective_priority(task)
-    # `tail_ms` is the expected run time of the longest chain of dependents. It must grow by a quarter and by `STEP_MS`,
-    # and the latest start must be new or `STEP_MS` earlier, because each change is passed on through the whole graph.
+    # Small changes to the two times are ignored, because each change is passed on through the whole graph.
+    # `tail_ms` is the expected run time of the longest chain of dependents.
     is_longer = urgency.tail_ms >= old.tail_ms + max(STEP_MS, old.tail_ms // 4)
     is_nearer = bool(latest_ms) and (not old.latest_ms or latest_ms <= old.latest_ms - STEP_MS)
     if not (is_higher or is_longer or is_nearer):

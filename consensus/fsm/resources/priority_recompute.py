@@ -36,8 +36,10 @@ def recompute_priorities(store: Store) -> None:
     budget = MAX_VISITS
     while stack and budget > 0:
         task = store.tasks.records.get(stack.pop())
-        waiting = () if task is None else store.graph.dependents.get(task.id, ())
-        if task is None or not (waiting or task.runtime):  # Without a runtime, it has inherited nothing to remove.
+        if task is None:
+            continue
+        waiting = store.graph.dependents.get(task.id, ())
+        if not waiting and not task.runtime:  # The task has nothing to inherit, and no inherited values to remove.
             continue
         budget -= 1 + len(waiting)
         # A task with very many dependents keeps its values, or cancelling them one by one would take quadratic time.
@@ -47,17 +49,21 @@ def recompute_priorities(store: Store) -> None:
 
 
 def _recompute(store: Store, task: Task, waiting: Iterable[int]) -> bool:
-    """Recompute what a task inherits from its remaining dependents, given by `seq`. Return whether that changed."""
+    """Recompute what a task inherits from its remaining dependents, and return whether that changed.
+
+    `waiting` has the `seq` of each dependent. The task inherits their highest priority, the run time of their longest
+    chain (`tail_ms`), and the time by which it must start for them to meet their deadlines (`latest_ms`, or 0).
+    """
     urgencies = [urgency_of(store, store.by_seq[seq]) for seq in waiting]
     run_ms = expected_ms(store, task.current_handler)
     highest = max((urgency.priority for urgency in urgencies), default=task.priority)
-    priority = highest if highest > task.priority else None
+    priority = highest if highest > task.priority else None  # None means that the task inherits no priority.
     tail_ms = max((urgency.tail_ms for urgency in urgencies), default=0)
     latest_ms = min((max(1, urgency.latest_ms - run_ms) for urgency in urgencies if urgency.latest_ms), default=0)
 
     old = (task.runtime or EMPTY_RUNTIME).inherited
-    # The two times change here only if the task has become less urgent by at least `STEP_MS`: its longest chain of
-    # dependents is shorter, or its latest start is later or gone (0). `propagate_urgency` handles the other direction.
+    # A time changes here only if it makes the task less urgent by at least `STEP_MS`. `propagate_urgency` handles the
+    # changes that make a task more urgent.
     is_shorter = old.tail_ms - tail_ms >= STEP_MS
     is_later = bool(old.latest_ms) and (not latest_ms or latest_ms - old.latest_ms >= STEP_MS)
     if priority == old.priority and not is_shorter and not is_later:

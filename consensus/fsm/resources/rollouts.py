@@ -131,7 +131,9 @@ def _covers(rollout: RolloutRecord, task: Task) -> bool:
     """
     if rollout.kind == "handler":
         return rollout.name == task.current_handler
-    return rollout.kind != "strategy" or task.options is None or not task.options.strategy
+    if rollout.kind == "strategy":
+        return task.options is None or not task.options.strategy
+    return True
 
 
 def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "failed", "lost"]) -> None:
@@ -156,8 +158,10 @@ def _find_stats(store: Store, rollout: RolloutRecord, task: Task) -> VariantStat
 
     A started workflow keeps its handler version, which may be neither of the rollout's two. Return None in that case.
     """
-    if rollout.kind == "handler" and (pinned := pinned_version(store, task)):
-        return {rollout.old: rollout.old_stats, rollout.new: rollout.new_stats}.get(pinned)
+    pinned = pinned_version(store, task) if rollout.kind == "handler" else ""
+    if pinned:
+        stats_by_version = {rollout.old: rollout.old_stats, rollout.new: rollout.new_stats}
+        return stats_by_version.get(pinned)
     uses_new = task.runtime is not None and rollout.name in task.runtime.variants.rollouts
     return rollout.new_stats if uses_new else rollout.old_stats
 
@@ -184,11 +188,12 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
         return
     new = window_totals(rollout.new_stats.slots, rule, elapsed)
     old = window_totals(rollout.old_stats.slots, rule, elapsed)
-    # Any failure is worse than none. Otherwise, this compares the two failure rates, multiplied out to avoid a
-    # division. `sum` adds the successes and the failures of a window.
-    is_worse = not old.failed or new.failed * sum(old) > old.failed * sum(new)
+    new_total = new.succeeded + new.failed
+    old_total = old.succeeded + old.failed
+    # Any failure is worse than none. Otherwise, the two failure rates are cross-multiplied to avoid a division.
+    is_worse = not old.failed or new.failed * old_total > old.failed * new_total
     if should_trip(rule, new) and is_worse:
-        reason = coded("rollout.failing", failed=new.failed, total=sum(new), variant=rollout.new)
+        reason = coded("rollout.failing", failed=new.failed, total=new_total, variant=rollout.new)
         _finish(store, rollout, "rolled_back", "", reason)
 
 
@@ -215,7 +220,7 @@ def _record_step(store: Store, rollout: RolloutRecord, action: str, principal: s
     """
     principal = principal[:TEXT_CHARS]
     detail = truncate(detail, TEXT_CHARS)
-    rollout.history = [*rollout.history[1 - MAX_HISTORY :], RolloutStep(store.now.stamp, action, principal, detail)]
+    rollout.history = [*rollout.history, RolloutStep(store.now.stamp, action, principal, detail)][-MAX_HISTORY:]
     rollout.steps += 1
     _emit(store, rollout, action, principal, detail)
 

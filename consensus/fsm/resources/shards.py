@@ -46,8 +46,8 @@ def identify(store: Store, identity: ShardIdentity) -> None:
     A group that has run without shards has served all namespaces, so it continues without waiting for other shards.
     """
     if not store.shard.records:
-        # Every namespace starts in the default shard, so a new default shard must not serve until it has read the other
-        # shards' records (see `ActivateShard`). Registered handlers show that a group is not new.
+        # Every namespace starts in the default shard, so a new default shard stays inactive until it has learned from
+        # the other shards which namespaces they own. A group with registered handlers is not new.
         is_active = identity.name != identity.default or bool(store.handlers.records)
         group = ShardGroup(identity.name, identity.group_id)
         store.shard.put(ShardRecord(identity.name, identity.default, group, is_active))
@@ -61,7 +61,11 @@ def _local(store: Store) -> ShardRecord:
 
 
 def activate(store: Store, command: ActivateShard) -> None:
-    """Let this shard serve its namespaces. After a new recovery, it first replaces the group that served them."""
+    """Let this shard serve its namespaces.
+
+    If the command reports a recovery that the shard has not recorded yet, this Raft group first takes the shard over
+    from the group that served it before the recovery.
+    """
     local = _local(store)
     if command.recovery_ms > local.recovery_ms:
         local = _take_over(store, local, command.recovery_ms)
@@ -95,11 +99,11 @@ def find_data(store: Store, namespace: str) -> str:
     if namespace in store.namespaces.records:
         return "settings"
     pauses = [name for kind, name in store.pauses.records if kind in ("namespace", "queue")]
-    ended = (
+    ended_tasks = (
         tombstone.record for tombstone in store.history.tombstones.records.values() if tombstone.namespace == namespace
     )
-    # These kinds have no index by namespace. Each generator runs only if the earlier ones have found nothing, so the
-    # tombstones of the recently `ended` tasks are decoded last.
+    # The remaining kinds have no index by namespace, so they are scanned lazily in this order. The ended tasks come
+    # last, because their tombstones must be decoded.
     namespaces_by_kind: dict[str, Iterable[str]] = {
         "schedules": (its_namespace for its_namespace, _ in store.schedules.records),
         "locks": (its_namespace for _, its_namespace, _ in store.locks.primitives.records),
@@ -107,9 +111,14 @@ def find_data(store: Store, namespace: str) -> str:
         "votes": (vote.namespace for vote in store.barriers.votes.records.values()),
         "conflicts": (conflict.namespace for conflict in store.reconciliation.conflicts.records.values()),
         "pauses": (name.partition("/")[0] for name in pauses),
-        "tasks": (task.namespace for task in ended if task is not None and is_retained(store, footprint_of(task))),
+        "tasks": (
+            task.namespace for task in ended_tasks if task is not None and is_retained(store, footprint_of(task))
+        ),
     }
-    return next((kind for kind, namespaces in namespaces_by_kind.items() if namespace in namespaces), "")
+    for kind, namespaces in namespaces_by_kind.items():
+        if namespace in namespaces:
+            return kind
+    return ""
 
 
 def transfer(store: Store, command: TransferNamespace) -> None:
@@ -128,8 +137,8 @@ def transfer(store: Store, command: TransferNamespace) -> None:
         raise Rejection("namespace_not_empty", field="namespace", namespace=namespace, kind=kind)
     store.check_lookup(command.lookup_index)
     epoch = _epoch_of(store, namespace) + 1
-    # Only the first transfer of a namespace adds a record.
-    if epoch > MAX_EPOCH or (epoch == 1 and len(store.owners.records) >= MAX_OWNER_RECORDS):
+    adds_record = epoch == 1  # The epoch counts the transfers of the namespace. Later transfers replace the record.
+    if epoch > MAX_EPOCH or (adds_record and len(store.owners.records) >= MAX_OWNER_RECORDS):
         raise Rejection("too_many_namespaces.transfers", limit=MAX_OWNER_RECORDS)
     _put_owner(store, OwnerRecord(namespace, command.to, epoch, store.wall_ms, now.fence, now.version))
 

@@ -104,12 +104,13 @@ class ReconciliationTables:
         self.conflicts = StateTable[int, ConflictRecord](ConflictRecord, "number", index=self._index_conflict)
 
     def adjust_awaited(self, task: TaskId, change: int) -> None:
-        """Make the conflicts that await a task due when it ends, and no longer due when it is retried.
+        """Update the conflicts that wait for a task, when the task ends (`change` is -1) or is retried (1).
 
-        `change` is -1 when the task leaves the table of unfinished tasks, and 1 when it enters it.
+        Such a conflict is `due`, which means that its resolution can continue, only while the task is finished.
         """
+        has_ended = change < 0
         for number in self.index.awaiting[task]:
-            self.index.due.include(number, change < 0)
+            self.index.due.include(number, has_ended)
 
     def _index_conflict(self, conflict: ConflictRecord, change: int) -> None:
         self._blobs.count(conflict.task, conflict.values, change)

@@ -106,13 +106,14 @@ def slot_usage(store: Store, session: PeerSession, for_async: bool) -> SlotUsage
     If the peer advertises no separate async limit, both kinds share all of its slots.
     """
     info = session.info
-    running = session.running
-    limit = session.slots
     if info.async_slots:
         running_async = _count_async_attempts(store, session.peer)
-        async_limit = min(info.async_slots, limit)
-        running = running_async if for_async else running - running_async
-        limit = async_limit if for_async else limit - async_limit
+        async_limit = min(info.async_slots, session.slots)
+        running = running_async if for_async else session.running - running_async
+        limit = async_limit if for_async else session.slots - async_limit
+    else:
+        running = session.running
+        limit = session.slots
     # Sync handlers need a thread each. Their slots beyond the threads hold only prefetched attempts.
     workers = min(info.threads, limit) if info.threads and not for_async else limit
     # A claim is checked only against the peer's total, so async attempts may occupy slots of the sync limit, or the

@@ -76,9 +76,8 @@ class FairScheduler(Generic[C]):
         self.members[member.name] = member
         if is_loading:
             return
-        # A member whose virtual time was ahead of the clock when it became idle is in `_idle`, and resumes from its
-        # stored time unless the clock has passed it. Any other has no stored time (0), and starts at the clock. The
-        # lookup is therefore needless while `_idle` is empty.
+        # The virtual time measures how much a member has been served. A member starts at the clock, unless it was ahead
+        # of the clock when it became idle and still is. Only the members in `_idle` have a stored time to resume from.
         recorded = self._stored_time(self._key(member.name)) if self._idle.head else 0
         if recorded:
             self._idle.remove((recorded, member.name))
@@ -96,16 +95,19 @@ class FairScheduler(Generic[C]):
             self._active.add((member.virtual_time, member.name))
 
     def remove(self, member: C) -> None:
-        """Stop scheduling a namespace or queue that has no more ready tasks."""
+        """Stop scheduling a namespace or queue that has no more ready tasks.
+
+        A member whose virtual time is ahead of the clock has used more than its share. Its stored time is kept, or it
+        could shed that usage by being idle for a moment. Any other member will restart at the clock.
+        """
         del self.members[member.name]
         if self._active.head:
             self._active.remove((member.virtual_time, member.name))
             if len(self.members) == 1:  # A single member competes with nobody, and is not indexed.
                 self._active = SortedIndex()
         if member.virtual_time > self.clock:
-            # A member that is ahead keeps its record, or it could shed its usage by being idle for a moment.
             self._idle.add((member.virtual_time, member.name))
-        elif member.virtual_time:  # It will restart at the clock, so it needs no record. A time of 0 has none.
+        elif member.virtual_time:  # A time of 0 is not stored, so there is nothing to delete.
             self._shares.drop(self._key(member.name))
         if not self.members and (self.clock or self._idle.head):
             # No member has ready tasks, so past usage no longer matters and its records can be deleted. One call
@@ -135,7 +137,7 @@ class FairScheduler(Generic[C]):
         if start > self.clock:
             self.clock = start
             self._store_time(self._clock_key, start)
-        # An idle member that the clock has reached needs no record. Dropping at most two keeps each start cheap.
+        # Forget the idle members whose virtual time the clock has reached, but at most two, to keep each start cheap.
         for _ in range(2):
             if self._idle.head and self._idle.head[0][0] <= self.clock:
                 self._drop_first_idle()
@@ -174,10 +176,12 @@ class FairScheduler(Generic[C]):
         heap: list[tuple[int, str, int, Iterator[int]]] = []
 
         def push(virtual_time: int, name: str, keys: Iterator[int]) -> None:
+            """Put a member on the heap with its next key, unless it has no more keys."""
             if (key := next(keys, None)) is not None:
                 heappush(heap, (virtual_time, name, key, keys))
 
         def pop_before(limit: tuple[float, str]) -> Iterator[int]:
+            """Yield the keys whose turn comes before that of the member whose (virtual time, name) is `limit`."""
             while heap and heap[0][:2] < limit:
                 virtual_time, name, key, keys = heappop(heap)
                 yield key

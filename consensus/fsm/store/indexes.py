@@ -137,9 +137,11 @@ class KeyIndex:
         if task is not None or not self._by_hash.size:
             return task
         # Two keys can have the same hash, so the match is checked against the task's record.
-        task = self._by_hash.get(hash(key))
-        record = None if task is None else self._tasks[task]
-        return task if record is not None and (record.namespace, record.key) == key else None
+        candidate = self._by_hash.get(hash(key))
+        if candidate is None:
+            return None
+        record = self._tasks[candidate]
+        return candidate if (record.namespace, record.key) == key else None
 
     def __contains__(self, key: Key) -> bool:
         return self.get(key) is not None

@@ -68,12 +68,11 @@ def _merge_classes(
 ) -> Iterator[int]:
     """Yield the sort keys of one queue's tasks for `handlers` that pass `select`, in the order of their starts.
 
-    The classes form three groups: workflows that timers have woken, other workflows with their children, and plain
-    tasks. The last two take turns with each other, and their merged sequence takes turns with the first, so that no
-    group starves.
+    So that no kind of task starves, workflows and their children take turns with plain tasks. Workflows that timers
+    have woken then take turns with all of those.
 
-    `fence` is the latest fencing token. Every start changes it, so it serves as a deterministic coin toss for which
-    group has the first turn, and no turn has to be stored.
+    `fence` is the latest fencing token, which every start changes. `is_turn(fence, 2)` hashes it into a deterministic
+    coin toss, which decides who has the first turn.
     """
     # Iterate over the shorter collection, because a peer may have thousands of handlers.
     names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
@@ -93,13 +92,12 @@ def _merge_classes(
                 plain.append(keys)
     others = workflows or plain
     if workflows and plain:
-        # `is_turn` hashes the token, and is true for about half of them. This toss uses `2 * fence`, so that it does
-        # not always agree with the toss for the woken workflows below.
+        # Doubling `fence` keeps this toss from always agreeing with the toss below.
         others = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
     if woken and others:
         return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
-    parts = woken or others
-    return iter(parts[0]) if len(parts) == 1 else merge(*parts)
+    only_group = woken or others
+    return iter(only_group[0]) if len(only_group) == 1 else merge(*only_group)
 
 
 def _take_turns(leading: Iterable[int], others: Iterable[int], *, may_overtake: bool) -> Iterator[int]:
@@ -232,7 +230,7 @@ class ReadyQueue:
         queue = task_class.queue
         parent = queue.parent
         # A queue or namespace takes part in fair sharing exactly while it has ready tasks.
-        if not queue.count:
+        if not queue.count:  # The queue gets its first task.
             self.active_queues += 1
             if not parent.count:
                 self._scheduler.add(parent, self._loading)
@@ -243,7 +241,7 @@ class ReadyQueue:
         self.count += change
         if task_class.is_woken_by_timer:
             self.woken_count += change
-        if not queue.count:
+        if not queue.count:  # The queue has lost its last task.
             self.active_queues -= 1
             parent.scheduler.remove(queue)
             if not parent.count:
@@ -288,22 +286,26 @@ class ReadyQueue:
     def iter_seqs(self, among: ClassSelection, handlers: Collection[str], select: ClassFilter) -> Iterator[int]:
         """Yield the sequence numbers of the ready tasks for `handlers`, in the order in which they should start.
 
-        Only the classes in `among` are considered, and the filter `select` is called at most once for each. Each task
-        costs O(log n). The tasks stay in the queue.
+        The sort keys are merged at three levels: the classes of each queue, the queues of each namespace, and the
+        namespaces. Each task costs O(log n), and stays in the queue.
+
+        Only the classes in `among` are considered, and the filter `select` is called at most once for each.
         """
-        offered = dict.fromkeys(handlers)
+        handler_names = dict.fromkeys(handlers)
         weight_of = self._weight_of
         fence = self._last_fence()
 
-        def keys_in(parent: NamespaceNode) -> Iterator[int]:
-            queues = among[parent.name]
-            return parent.scheduler.iter_keys(
-                queues,
-                lambda queue: _merge_classes(queues[queue.name], offered, select, fence),
-                partial(weight_of, parent.name),
+        def merge_queues(namespace: NamespaceNode) -> Iterator[int]:
+            """Merge the sort keys of a namespace's selected queues, in the order of fair sharing."""
+            classes_by_queue = among[namespace.name]
+            return namespace.scheduler.iter_keys(
+                classes_by_queue,
+                lambda queue: _merge_classes(classes_by_queue[queue.name], handler_names, select, fence),
+                partial(weight_of, namespace.name),
             )
 
-        return (key & SEQ_MASK for key in self._scheduler.iter_keys(among, keys_in, lambda name: weight_of(name, "")))
+        sort_keys = self._scheduler.iter_keys(among, merge_queues, lambda namespace: weight_of(namespace, ""))
+        return (key & SEQ_MASK for key in sort_keys)  # The low bits of a sort key are the task's sequence number.
 
     def head(self, handlers: Collection[str], limit: int, select: ClassFilter) -> list[int]:
         """Return the sequence numbers of the first `limit` tasks for `handlers` that pass `select`, in any class."""
@@ -331,14 +333,17 @@ class ReadyQueue:
         return min(self._classes[_class_key(task)].queue.priorities) < priority
 
     def queued_with(self, task: Task, *, only_workflows: bool = False) -> list[SortedInts]:
-        """Return the `order_key`s of each scheduling class in the queue of a ready task.
+        """Return one index for each scheduling class in a ready task's queue, sorted by priority and waiting time.
 
-        A class of workflows and their children has them in `by_wait`. A class of plain tasks has no such index, and has
-        them in `keys`. With `only_workflows`, the plain classes are omitted.
+        The caller searches the indexes for a task that `task` overtakes. With `only_workflows`, only the classes of
+        workflows and their children are included.
         """
         classes = self._list_classes_with(task)
-        workflows = [each.by_wait for each in classes if each.by_wait is not None]
-        return workflows if only_workflows else workflows + [each.keys for each in classes if each.by_wait is None]
+        workflow_indexes = [each.by_wait for each in classes if each.by_wait is not None]
+        if only_workflows:
+            return workflow_indexes
+        # A class of plain tasks has no `by_wait`, because its `keys` are already in that order.
+        return workflow_indexes + [each.keys for each in classes if each.by_wait is None]
 
     def _list_classes_with(self, task: Task) -> list[SchedulingClass]:
         by_handler = self._classes[_class_key(task)].queue.by_handler

@@ -485,12 +485,8 @@ class Store(Tables):
     # --- indexes: each method adds a record if `change` is 1, and removes it if `change` is -1
 
     def _index_task(self, change: int, task: Task) -> None:
-        """Update the indexes that do not depend on a task's state (`attach` and `detach`).
-
-        The idempotency key of an ended task is not removed, because it passes to the task's tombstone. Only the hash
-        under which a packed task's key was indexed is removed, and the tombstone then adds the full key.
-        """
-        # Many tasks have the same names, and each was decoded with copies of its own.
+        """Add a task to the indexes that do not depend on its state (`attach`), or remove it from them (`detach`)."""
+        # Interning saves memory, because many tasks have the same names.
         task.handler = intern(task.handler)
         task.namespace = intern(task.namespace)
         task.queue = intern(task.queue)
@@ -498,6 +494,8 @@ class Store(Tables):
         if task.key and change > 0:
             self.tasks.keys[task.namespace, task.key] = task.id
         elif task.key:
+            # The idempotency key stays taken, because it passes to the task's tombstone, which indexes it in full. If
+            # the task was packed, its key was indexed by hash instead, and that entry must go.
             self.tasks.keys.discard_hash(task)
         # The options can hold arguments too. Without options, a quick search for the marker rules out blobs.
         if task.options is not None or has_marker(task.args, REFERENCE_MARKER):
@@ -565,8 +563,8 @@ class Store(Tables):
 
         if state is SCHEDULED or (state is RUNNING and task.due_ms):  # For a running task, `due_ms` is its timeout.
             self.timers.adjust(task, change)
-        # Only a task that is held or has a `reason` can enter the indexes of held tasks. Any other task can at most
-        # leave them, which is needless while both are empty.
+        # For speed, skip the call if it can neither add the task (which is not held and has no `reason`) nor remove it
+        # (because both indexes of held tasks are empty).
         if state is HELD or task.reason or self.held.parked or self.held.by_root:
             self.held.adjust(task, change)
 
@@ -613,9 +611,12 @@ class Store(Tables):
         If the attempt has a unique key and its task is unfinished, that task is normally one of the holders. If the
         task has ended, a newer task with the key must wait in its place.
         """
-        seqs = self.unique_keys.holders.get(attempt.unique_key) if attempt.unique_key else None
-        tasks = [self.by_seq[seq] for seq in seqs] if seqs else [self.tasks.records.get(attempt.task)]
-        return [task for task in tasks if task is not None and task.state is READY]
+        holder_seqs = self.unique_keys.holders.get(attempt.unique_key) if attempt.unique_key else None
+        if holder_seqs:
+            holders = [self.by_seq[seq] for seq in holder_seqs]
+            return [holder for holder in holders if holder.state is READY]
+        task = self.tasks.records.get(attempt.task)
+        return [task] if task is not None and task.state is READY else []
 
     def _note_quota_usage(self, namespace: str) -> None:
         """Make `ClaimableTasks` evaluate a namespace again if it is at or just below its quota of running tasks.

@@ -76,13 +76,14 @@ class TaskGraph:
         self.descendants.adjust(lineage.root, seq, change)
 
     def adjust_dependent(self, task: Task, change: int) -> None:
-        """List a task among the dependents of each of its dependencies, or remove it from them."""
+        """Add a task to the sorted dependents of each of its dependencies if `change` is 1, or remove it if -1."""
         for dependency in task.after:
             seqs = self.dependents.get(dependency)
             if seqs is None:
-                # Using the dependency's own ID string as the key avoids keeping a second copy of it in memory.
+                # This is the first dependent. Reusing the ID string of the dependency's own record saves memory.
                 unfinished = self._tasks.get(dependency)
-                self.dependents[dependency if unfinished is None else unfinished.id] = array("q", (task.seq,))
+                shared_id = dependency if unfinished is None else unfinished.id
+                self.dependents[shared_id] = array("q", (task.seq,))
             elif change > 0 and seqs[-1] < task.seq:
                 seqs.append(task.seq)
             elif change > 0:
@@ -108,10 +109,9 @@ class HeldTasks:
     def adjust(self, task: Task, change: int) -> None:
         """Update the indexes for a task that enters a state (`change` is 1) or leaves one (-1).
 
-        Only a task that enters a held state is listed. In every other case `reason` is None, so `set_in_group` removes
-        the task if it is listed.
+        A task is added when it enters a state in which it is held. It is removed when it leaves a state.
         """
-        reason = task.reason if change > 0 and is_held(task) else None
+        reason = task.reason if change > 0 and is_held(task) else None  # `set_in_group` removes the task for None.
         # A task that leaves its state is removed from `parked` whatever its current reason is.
         if change < 0 or task.reason in PARKED_REASONS:
             set_in_group(self.parked, task.namespace, task.id, reason)
@@ -125,5 +125,9 @@ def set_in_group(index: dict[str, dict[TaskId, Any]], group: str, task: TaskId, 
     """Set a task's value in a group, or remove it if `value` is None. Empty groups are deleted."""
     if value is not None:
         index.setdefault(group, {})[task] = value
-    elif (tasks := index.get(group)) and tasks.pop(task, None) is not None and not tasks:
-        del index[group]
+        return
+    tasks = index.get(group)
+    if tasks:
+        tasks.pop(task, None)
+        if not tasks:
+            del index[group]

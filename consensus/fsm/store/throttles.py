@@ -82,14 +82,17 @@ class ThrottleIndex:
         """Whether a snapshot is being restored. No task is admitted until `end_loading`."""
 
     def check_capacity(self, tasks: Sequence[NewTask], reserved: Collection[ThrottleKey] = ()) -> None:
-        """Reject tasks that would exceed the maximum number of throttles, together with those of staged tasks.
+        """Reject a submission whose new throttles would bring the cluster's total above `THROTTLES_MAX`.
 
-        `reserved` has the throttles of the staged tasks. Tasks that need no new throttle are always accepted.
+        `reserved` has the throttles of staged tasks, which count towards the total although they may not exist yet.
         """
         named = {(new.namespace, new.options.throttle.key) for new in tasks if new.options and new.options.throttle}
         known = self._table.records
         new_count = sum([key not in known and key not in reserved for key in named])
-        if new_count and len(known) + sum([key not in known for key in reserved]) + new_count > THROTTLES_MAX:
+        if not new_count:
+            return
+        reserved_count = sum([key not in known for key in reserved])
+        if len(known) + reserved_count + new_count > THROTTLES_MAX:
             raise Rejection("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
 
     def adjust(self, task: Task, change: int) -> None:
@@ -107,10 +110,10 @@ class ThrottleIndex:
 
     def _set_limits(self, key: ThrottleKey, limits: Throttle) -> None:
         """Store the limits of a throttle. Its recent starts still count, unless it no longer has a rate limit."""
-        starts = min(limits.starts, MAX_STARTS) if limits.per_ms else 0
+        rate_limit = min(limits.starts, MAX_STARTS) if limits.per_ms else 0  # 0 means that there is no rate limit.
         old = self._table.records.get(key)
-        recent = old.recent if old is not None and starts else []
-        self._table.put(ThrottleState(*key, limits.running, starts, limits.per_ms, recent))
+        recent_starts = old.recent if old is not None and rate_limit else []
+        self._table.put(ThrottleState(*key, limits.running, rate_limit, limits.per_ms, recent_starts))
 
     def adjust_ready(self, task: Task, key: ThrottleKey, change: int) -> None:
         """Add a ready task to the queue of its throttle, or remove it.
@@ -188,7 +191,10 @@ class ThrottleIndex:
         """
         key = queue_key_of(task)
         queue = None if key is None else self._queues.get(key)
-        return queue is not None and queue.waiting.bisect_left(order_key(task)) >= queue.admitted
+        if queue is None:
+            return False
+        position = queue.waiting.bisect_left(order_key(task))
+        return position >= queue.admitted  # Only the first `admitted` tasks may start.
 
     def ahead_of(self, task: Task) -> int:
         """Return the number of tasks ahead of this one in its throttle's queue."""
@@ -219,6 +225,7 @@ class ThrottleIndex:
         # If the throttle has ready tasks and admits none, its holders may be waiting for them, which is a deadlock.
         if queue.waiting.head and not capacity:
             self.suspect(key)
+        # The first `admitted` tasks of `waiting` are in the ready queue. Move that boundary until it is at `capacity`.
         while queue.admitted > capacity:
             queue.admitted -= 1
             self._ready.adjust(self._by_seq[seq_in(queue.waiting[queue.admitted])], -1)

@@ -77,15 +77,14 @@ def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]
     """Return the handler versions that a rollout needs but that none of the peers it applies to provides."""
     if rollout.kind != "handler":
         return []
-    # A finished rollout applies to all peers, for which the empty scope stands.
-    scope = rollout.peers if rollout.state == "in_progress" else ()
+    applies_to_all_peers = rollout.state != "in_progress" or not rollout.peers
     available = {
         version
         for peer, session in sessions.items()
         if rollout.name in session.info.handlers
         for version in versions_of(session.info, rollout.name)
-        # Any peer can run the old version, but the new one counts only on a peer in the rollout's scope.
-        if version == rollout.old or not scope or peer in scope
+        # Any peer can run the old version, but the new one counts only on a peer to which the rollout applies.
+        if version == rollout.old or applies_to_all_peers or peer in rollout.peers
     }
     return [version for version in active_variants(rollout) if version not in available]
 
@@ -101,8 +100,7 @@ def runnable_keys(store: Store, session: PeerSession, keys: SortedInts) -> Itera
     rollout = handler_rollout(store, handler)
     available = versions_of(session.info, handler)
     if not store.is_workflow(handler) and (rollout is None or {rollout.old, rollout.new} <= set(available)):
-        # Only workflows are pinned to a version, and the peer has both versions of any rollout, so it can run every
-        # task.
+        # The peer can run every task: only workflows are pinned to a version, and it has both versions of any rollout.
         return keys
     return (key for key in sample_keys(store, keys) if has_version(store, session, by_seq[seq_in(key)]))
 

@@ -80,12 +80,15 @@ class WorkflowTables:
             self._drop_chunks(self.journals.drop(task))
 
     def pop_child_to_cancel(self, abandoned: AbandonedChildren) -> TaskId:
-        """Remove and return the next of the children that housekeeping has yet to cancel."""
-        self.abandoned.touch(abandoned.parent)  # `edit` would release the throttle for a moment, which can delete it.
+        """Remove and return the next child of an ended workflow that housekeeping has yet to cancel."""
+        # The ended workflow may still hold a throttle. `self.abandoned.edit` would release that throttle while it
+        # reindexes the record, and an unused throttle is deleted. The `abandoning` index is therefore updated by hand.
+        self.abandoned.touch(abandoned.parent)
         child = abandoned.to_cancel.pop()
         if not abandoned.to_cancel:
             self.abandoning.remove(abandoned.parent)
-            self._throttles.suspect(abandoned.parent)  # It now only waits for its children, which can be a deadlock.
+            # The workflow now only waits for its children to stop, so check whether that wait is a deadlock.
+            self._throttles.suspect(abandoned.parent)
         return child
 
     def _drop_chunks(self, record: WorkflowRecord) -> None:

@@ -115,8 +115,8 @@ def cancel(store: Store, command: Cancel) -> None:
     task = transitions.live_task(store, command.task)
     if command.if_unstarted and task.started_attempts:
         raise Rejection("already_started", task=task.id, state=task.state)
-    # A workflow that was started for an earlier run's unread signals normally drops them if it reads none either. A
-    # cancelled one may have had no chance to read them, so it passes them on. A forced cancellation discards them.
+    # A cancelled workflow may have had no chance to read its inherited signals, so they go to a next run. Only a forced
+    # cancellation discards them.
     decide_inherited(store, task, "discard" if command.force else "pass_on")
     if command.force:
         endings.cancel(store, task, command.reason)
@@ -170,9 +170,9 @@ def set_priority(store: Store, command: SetPriority) -> None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)
     record_event(store, task, "prioritized", str(command.priority))
-    # The dependencies inherit a higher priority at once. The last argument is the `seq` from which tasks count as newly
-    # submitted. No task is new here, so it is above every existing `seq`.
-    propagate_urgency(store, [task], store.now.seq + 1)
+    # The dependencies inherit a higher priority at once.
+    first_new_seq = store.now.seq + 1  # No existing task counts as newly submitted.
+    propagate_urgency(store, [task], first_new_seq)
     # If the priority was lowered, the inherited priorities are recomputed at the end of the log entry.
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
     pass_priority_to_children(store, task)

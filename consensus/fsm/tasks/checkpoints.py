@@ -36,8 +36,9 @@ def validate(store: Store, checkpoint: Checkpoint) -> None:
     bounds = store.bounds
     # The limit on one checkpoint includes the blobs that it refers to. The cluster's total counts only stored bytes.
     size = len(checkpoint.state)
-    if (total := value_size(checkpoint.state)) > bounds.checkpoint_bytes:
-        raise Rejection("checkpoint_too_large", field="state", size=total, limit=bounds.checkpoint_bytes)
+    size_with_blobs = value_size(checkpoint.state)
+    if size_with_blobs > bounds.checkpoint_bytes:
+        raise Rejection("checkpoint_too_large", field="state", size=size_with_blobs, limit=bounds.checkpoint_bytes)
     if checksum_of(checkpoint.state) != checkpoint.checksum:
         raise Rejection("checksum", field="state")
     if store.checkpoints.size_bytes + size > bounds.checkpoint_total_bytes:
@@ -88,8 +89,8 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
         raise Rejection("already_ended.checkpoint", task=command.task)
     store.checkpoints.touch(command.task)
     saved.rejected = ""
-    # An attempt that is running now has not resumed from this checkpoint. `chosen_at` lets `append` tell it from later
-    # attempts, which have higher fencing tokens, so that its checkpoints do not cancel the choice.
+    # The choice lasts until an attempt that has resumed from it saves a checkpoint. `append` recognizes such an attempt
+    # by a fencing token above `chosen_at`, so an attempt that is already running does not end the choice.
     record.chosen = saved.number
     record.chosen_at = store.now.fence
     # If the task has failed, the choice exists only in the replicated copy of its archive, so keep that for the retry.

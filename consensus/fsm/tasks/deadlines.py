@@ -86,7 +86,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
     This is called when an operator makes the task ready.
     """
     if task.runtime is None or task.runtime.limits.total_due:
-        return  # The task has no total timeout, or it is still running.
+        return  # The task has no total timeout, or the timeout has not fired yet, which would clear `total_due`.
     if task.runtime.is_cancelling or task.is_in_failure_handler:
         return  # The total timeout does not apply to a cleanup or to a failure handler.
     with store.timers.edit_limits(task):

@@ -71,9 +71,10 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
     """Fail a task with an error that names the unsuccessful dependency."""
     if ended.state is State.FAILED:
         message = coded("dependency.failed", task=ended.id)
-        if ended.namespace == task.namespace and (dependency := ended.record) is not None:
-            # Copy the calls that made the dependency fail, so that a bulk retry of that cause finds this task too.
-            # Those of another namespace must not be revealed.
+        # The details of a failure in another namespace must not be revealed.
+        dependency = ended.record if ended.namespace == task.namespace else None
+        if dependency is not None:
+            # Copy the causes of the dependency's failure, so that a bulk retry of such a cause finds this task too.
             store.tasks.touch(task.id)
             runtime_of(task).skipped_for = list_skip_causes(dependency) or list_causes(dependency)
     else:

@@ -115,7 +115,8 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
             runtime_of(unfinished).is_needed_for_retry = True
         elif ended is not None and (ended.state is SUCCEEDED or task.run_after_failure):
             # A tombstone stores `producer`, the name and version of the handler, only if it has no full record.
-            producer = ended.producer if (record := ended.record) is None else record.producer
+            record = ended.record
+            producer = ended.producer if record is None else record.producer
             outcomes.append(FinishedDependency(ended.id, ended.state, ended.result, producer))
     return outcomes
 

@@ -62,9 +62,9 @@ def fail_attempt(
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     workflow = journals.find_open(store, task.id)
     if workflow is not None and workflow.version:  # The task is a workflow that has started.
-        # `raised_type` is the type of the exception that the journal records as the function's end, or None.
-        is_interrupted = error.type != workflow.raised_type  # The error does not come from the workflow's function.
-        if is_interrupted and runs.survive(store, task, workflow, error):
+        # If the workflow's function has ended with an exception, the journal has its type in `raised_type`.
+        is_external_error = error.type != workflow.raised_type
+        if is_external_error and runs.survive(store, task, workflow, error):
             return
         if workflow.raised_type is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
@@ -91,7 +91,8 @@ def fail_by_policy(
         delay_ms = next_failure_handler_retry_ms(task.id, failures, error)
     else:
         delay_ms = next_retry_ms(task.retry, task.id, failures, error)
-    fail_attempt(store, task, error, None, _built_in_plan(task, failure, None if is_final else delay_ms))
+    planned = _built_in_plan(task, failure, None if is_final else delay_ms)  # Without a delay, there is no retry.
+    fail_attempt(store, task, error, None, planned)
 
 
 def _built_in_plan(task: Task, failure: FailureType, delay_ms: int | None) -> PlannedRecovery:

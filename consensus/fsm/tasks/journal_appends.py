@@ -169,9 +169,9 @@ def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | No
 def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
     """Return the tasks in `command.ignored` that `_mark_ignored` must update.
 
-    A child is ignored if its workflow has returned or restarted without reading its outcome. The failure of a child is
-    normally not shown to operators, because its workflow handles it. That is no longer true for an ignored child, so
-    the result has those that have failed in this way, and the unfinished ones, which may still fail.
+    A child is ignored if its workflow has returned or restarted without reading its outcome. Operators normally do not
+    see the failure of a child, because its workflow handles the failure. They must see that of an ignored child. The
+    result therefore has the children whose failure is hidden, and the unfinished children, which may still fail.
     """
     if command.ignored and (command.effects or (command.tasks or NO_TASKS).tasks):
         raise Rejection("malformed.ignored", field="ignored")

@@ -66,14 +66,15 @@ def report_stop(store: Store, command: ReportStop) -> None:
 
 def _record_stack(store: Store, attempt: StoppingAttempt, stack: str) -> None:
     """Add the stack of a stopped handler to the error of its task, which may have ended in the meantime."""
-    task = store.tasks.records.get(attempt.task)
-    if task is not None:
-        if task.error is not None and not task.error.traceback:
-            store.tasks.touch(task.id)
-            task.error = replace(task.error, traceback=stack)
+    unfinished = store.tasks.records.get(attempt.task)
+    if unfinished is not None:
+        if unfinished.error is not None and not unfinished.error.traceback:
+            store.tasks.touch(unfinished.id)
+            unfinished.error = replace(unfinished.error, traceback=stack)
         return
     tombstone = store.history.tombstones.records.get(attempt.task)
-    if tombstone is None or (task := tombstone.record) is None or task.fence != attempt.fence:
+    task = None if tombstone is None else tombstone.record
+    if task is None or task.fence != attempt.fence:
         # The task has left the replicated state, or was retried, so that its error belongs to another attempt.
         return
     # The stack needs an error to carry it, so a cancelled task gets one. Its message is the reason for the
@@ -333,9 +334,11 @@ def expire(store: Store, expiry: Expiry) -> int:
     """
     expire_clients(store, expiry)
     steps = len(expiry.clients) + len(expiry.revoked)
-    session = None if expiry.peer is None else store.sessions.records.get(expiry.peer.id)
-    if expiry.peer is None or session is None or session.opened_index != expiry.peer.opened_index:
+    if expiry.peer is None:
         return steps
+    session = store.sessions.records.get(expiry.peer.id)
+    if session is None or session.opened_index != expiry.peer.opened_index:
+        return steps  # The peer's session has already ended, or was opened again.
     lost, is_correlated = _lose_session(store, session, "expired")
     assess(store, session, "silent", lost, is_correlated)  # This creates the report on the peer's failure.
     return steps + 1 + len(lost)

@@ -100,9 +100,8 @@ def _check_stopped(store: Store, task: Task, choice: RetryFrom | None) -> None:
     else:
         # An abandoned child workflow may still compensate or clean up. Repeating it could then need the operator's
         # choice (see `check_choice`), which cannot be known until it has ended.
-        must_wait = abandoned is not None and not set(abandoned.children).isdisjoint(
-            runtime.retry_outlook.repeated_workflows or ()
-        )
+        repeated = runtime.retry_outlook.repeated_workflows or ()
+        must_wait = abandoned is not None and not set(abandoned.children).isdisjoint(repeated)
     if must_wait:
         raise Rejection("children_running", task=task.id)
 

@@ -23,10 +23,10 @@ def note_own_options(store: Store, task: Task, new: NewTask) -> None:
 
     A manual retry keeps these options, and takes all others from the handler's current declaration.
     """
-    # The submission itself lists which of "queue", "retry" and "timeout" it has chosen. The `_DECLARED_FIELDS` are
-    # compared here instead: one is the task's own if it is set and differs from the declaration.
+    # The submission lists which of "queue", "retry" and "timeout" it has chosen.
     own = [name for name in new.own_options if name not in _DECLARED_FIELDS]
     if new.options is not None:
+        # Any other option, such as `on_failure`, counts as chosen if it is set and differs from the declaration.
         declared = _find_declared_options(store, task)
         given = [name for name in _DECLARED_FIELDS if getattr(new.options, name)]
         own += [name for name in given if getattr(new.options, name) != getattr(declared, name)]

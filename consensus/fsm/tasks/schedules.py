@@ -83,7 +83,8 @@ def set_schedule(store: Store, command: SetSchedule) -> None:
     schedule = old or _add(store, command.namespace, command.name, command.spec)
     with store.schedules.edit(schedule):
         has_new_timing = _replace_spec(store, schedule, command.spec)
-        if has_new_timing or not schedule.next_ms:
+        lacks_next_occurrence = schedule.next_ms == 0
+        if has_new_timing or lacks_next_occurrence:
             _set_next(store, schedule, _checked_next_ms(store, command))
 
 
@@ -158,7 +159,9 @@ def fire(store: Store, command: FireSchedule) -> None:
     last_ms = max(command.due_ms, command.fires_ms)
     if schedule.paused or schedule.generation != command.generation or schedule.next_ms != command.due_ms:
         raise Rejection("decided.occurrence", schedule=schedule.full_name, next_ms=schedule.next_ms)
-    if 0 < command.next_ms <= last_ms or 0 < command.fires_ms < command.due_ms:
+    fails_to_advance = 0 < command.next_ms <= last_ms
+    fires_before_due = 0 < command.fires_ms < command.due_ms
+    if fails_to_advance or fires_before_due:
         raise Rejection("malformed.occurrence_order", field="next_ms")
     if last_ms > store.scheduling_ms:
         raise Rejection("too_early", fires_ms=command.fires_ms, now_ms=store.scheduling_ms)
@@ -184,24 +187,25 @@ def fire(store: Store, command: FireSchedule) -> None:
 def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int:
     """Return the next occurrence that the proposer has computed, or 0 if its clock was wrong.
 
-    The leader then computes the occurrence instead.
+    A result of 0 makes the leader compute the occurrence instead. `computed_ms` is the time that the proposer's clock
+    showed. If the command lacks that time, the clock is assumed to be right.
     """
-    error_ms = 0 if command.computed_ms is None else abs(command.computed_ms - store.scheduling_ms)
-    return command.next_ms if error_ms < MAX_CLOCK_ERROR_MS else 0
+    clock_error_ms = 0 if command.computed_ms is None else abs(command.computed_ms - store.scheduling_ms)
+    return command.next_ms if clock_error_ms < MAX_CLOCK_ERROR_MS else 0
 
 
 def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int = MAX_MS) -> None:
     """Set the next occurrence of a schedule, where 0 means that the leader has yet to compute it.
 
-    This also sets `starts_ms`, the time after which the leader searches whenever it has to compute the next occurrence.
-    It is just before `next_ms`, so that the search finds that occurrence again. If `next_ms` is 0, it is `last_ms`, the
-    last occurrence that was handled. It is never later than now, so without a `last_ms` the search starts from now.
+    This also sets `starts_ms`. Whenever the leader has to compute the next occurrence, it searches after that time.
+    `last_ms` is the last occurrence that was handled. If it is omitted and `next_ms` is 0, the search starts from now.
     """
     schedule.next_ms = next_ms
-    done_ms = next_ms - 1 if next_ms else last_ms
-    # Convert the scheduling time `done_ms` to a log timestamp. The timestamps are ahead by `setback_ms`, which is 0
-    # unless the hosts' clocks were set back.
-    schedule.starts_ms = min(store.wall_ms, done_ms + store.now.adjustments.setback_ms)
+    # A search that starts just before `next_ms` finds that occurrence again.
+    search_after_ms = next_ms - 1 if next_ms else last_ms
+    # `starts_ms` is a log timestamp. Those are ahead of the scheduling time if the hosts' clocks were set back.
+    timestamp_ms = search_after_ms + store.now.adjustments.setback_ms
+    schedule.starts_ms = min(store.wall_ms, timestamp_ms)  # The search never starts in the future.
 
 
 def reset_next_occurrences(store: Store) -> None:
@@ -230,9 +234,13 @@ def trigger(store: Store, command: TriggerSchedule) -> Done:
     if overlap == "allow" and len(live_tasks(store, schedule)) >= MAX_LIVE:
         raise Rejection("overlaps.live", schedule=schedule.full_name, limit=MAX_LIVE)
     fired_before = schedule.fired
-    _apply_occurrence(store, schedule, QueuedOccurrence(0, command.task, 0, command.priority_offset_ms), overlap)
+    manual_run = QueuedOccurrence(
+        occurrence_ms=0, task=command.task, not_before_ms=0, priority_offset_ms=command.priority_offset_ms
+    )
+    _apply_occurrence(store, schedule, manual_run, overlap)
     schedule.triggered += 1
-    return Done([command.task if schedule.fired > fired_before else NO_TASK])
+    has_created_task = schedule.fired > fired_before
+    return Done([command.task if has_created_task else NO_TASK])
 
 
 def live_tasks(store: Store, schedule: ScheduleRecord) -> list[TaskId]:
@@ -254,17 +262,17 @@ def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: Queued
     store.schedules.touch(schedule.address)  # This covers the counters. `waiting` is indexed, so it needs `edit`.
     has_runs = bool(unfinished_runs(store, schedule))
     must_queue = overlap == "queue" and (has_runs or schedule.waiting)
-    is_at_limit = len(live_tasks(store, schedule)) >= MAX_LIVE if overlap == "allow" else has_runs
+    is_run_allowed = len(live_tasks(store, schedule)) < MAX_LIVE if overlap == "allow" else not has_runs
     if overlap == "replace":
         _replace_runs(store, schedule, occurrence)
     elif must_queue and len(schedule.waiting) < MAX_WAITING:
         with store.schedules.edit(schedule):
             schedule.waiting = [*schedule.waiting, occurrence]
-    elif is_at_limit:
+    elif is_run_allowed:
+        _create(store, schedule, occurrence)
+    else:
         schedule.skipped += 1
         _emit(store, schedule, "skipped", occurrence.occurrence_ms)
-    else:
-        _create(store, schedule, occurrence)
 
 
 def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> None:
@@ -274,10 +282,11 @@ def _replace_runs(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccu
     nothing running, and otherwise housekeeping starts it when they have stopped.
     """
     _plan_task(store, schedule, occurrence)  # An occurrence whose task would be rejected must cancel nothing.
-    for task in live_tasks(store, schedule):
-        # A manual retry that still waits for its turn is not a run yet.
-        if not (run := store.tasks.records[task]).key_turn:
-            endings.cancel_gracefully(store, run, REPLACED)
+    for task_id in live_tasks(store, schedule):
+        task = store.tasks.records[task_id]
+        is_waiting_retry = task.key_turn != 0  # A manual retry that still waits for its turn is not a run yet.
+        if not is_waiting_retry:
+            endings.cancel_gracefully(store, task, REPLACED)
     for superseded in schedule.waiting:
         schedule.skipped += 1
         _emit(store, schedule, "skipped", superseded.occurrence_ms)
@@ -324,11 +333,11 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
     )
     if not spec.config:
         return task
-    known = store.configs.records.get(spec.config)
-    if known is None:
-        # A reference has the form "name@version". This one only serves to have the task rejected with `unknown_config`.
+    config = store.configs.records.get(spec.config)
+    if config is None:
+        # Refer to the missing config as "name@version", so that validation rejects the task with `unknown_config`.
         return replace(task, options=replace(options, config=f"{spec.config}@0"))
-    return apply_config(task, known, spec.overrides)
+    return apply_config(task, config, spec.overrides)
 
 
 def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
@@ -444,9 +453,11 @@ def _put_source(store: Store, schedule: ScheduleRecord, peer: str, spec: Schedul
     if old is not None and _is_same(old.spec, spec):
         revision = old.revision
     else:
-        # A peer that catches up with another peer shares its revision. A new definition or a rollback gets a new one.
-        revision = max([source.revision for source in others if _is_same(source.spec, spec)], default=0)
-        if revision <= (0 if old is None else old.revision):
+        old_revision = 0 if old is None else old.revision
+        matching_revision = max([source.revision for source in others if _is_same(source.spec, spec)], default=0)
+        if matching_revision > old_revision:  # The peer catches up with another peer.
+            revision = matching_revision
+        else:  # The definition is new, or the peer is rolled back to it.
             revision = 1 + max([source.revision for source in schedule.sources], default=0)
     sources = sorted([*others, ScheduleSource(peer, spec, revision)], key=lambda source: source.peer)
     _set_sources(store, schedule, sources)
@@ -500,9 +511,10 @@ class ScheduleQueries:
         """Return why a schedule is stalled or its last occurrence created no task, or "" if it is healthy."""
         if until_ms := self.repeats_until_ms(schedule):
             return coded("schedule.clock_set_back", until=format_rfc3339(until_ms))
-        # A stored problem takes precedence. Without one, check whether the task of a due occurrence would be rejected.
-        rejection = None if schedule.problem else validate_next(self._store, schedule)
-        return schedule.problem if rejection is None else rejection.message
+        if schedule.problem:
+            return schedule.problem
+        rejection = validate_next(self._store, schedule)  # Check whether the task of a due occurrence is accepted.
+        return "" if rejection is None else rejection.message
 
     def repeats_until_ms(self, schedule: ScheduleRecord) -> int:
         """Return the time until which an active schedule's next occurrences have already fired, or 0."""

@@ -83,12 +83,13 @@ def settle_next(store: Store, record: StagingRecord) -> None:
     task = staged.task
     # `original` is set if the task has already turned out to be a duplicate, and then only remains to be deleted.
     if record.state == "committed" and staged.original is None:
-        actual = _create(store, record, task)
-        if actual != task.id and task.id in store.staging.index.needed:
-            # The task is a duplicate of `actual`, and other staged tasks depend on its ID. Its record is therefore
-            # moved to the end of the order, so that `_create` can still read `original` when it creates them.
-            last_position = staged.position + record.next_position
-            store.staging.tasks.put(replace(staged, position=last_position, original=actual))
+        actual_id = _create(store, record, task)
+        is_duplicate = actual_id != task.id
+        if is_duplicate and task.id in store.staging.index.needed:
+            # Other staged tasks depend on the duplicate, and `_create` must read its `original` when it creates them.
+            # Their positions are all below `next_position`, so adding that number moves this record behind them.
+            later_position = staged.position + record.next_position
+            store.staging.tasks.put(replace(staged, position=later_position, original=actual_id))
             return
     store.staging.tasks.drop(task.id)
     # The staged task may have kept the tombstones of its dependencies and of its idempotency key beyond their time.
@@ -101,8 +102,11 @@ def settle_next(store: Store, record: StagingRecord) -> None:
 def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
     """Create a staged task. Return its ID, or that of the task of which it is a duplicate."""
     # A dependency that has turned out to be a duplicate is replaced by its original.
-    earlier = filter(None, map(store.staging.tasks.records.get, task.after))
-    aliases = {staged.task.id: staged.original for staged in earlier if staged.original is not None}
+    aliases: dict[TaskId, TaskId] = {}
+    for dependency in task.after:
+        staged = store.staging.tasks.records.get(dependency)
+        if staged is not None and staged.original is not None:
+            aliases[staged.task.id] = staged.original
     try:
         plan = submit.plan_staged_task(store, task, aliases)
     except Rejection as rejection:

@@ -300,7 +300,9 @@ def _first_with_unique_key(
     the cluster's unfinished tasks. The key of `ending`, whose result is committed with the request, counts as free.
     """
     key = unique_key_of(task)
-    return None if key is None else request_keys.get(key) or _holder_of(store, key, ending)
+    if key is None:
+        return None
+    return request_keys.get(key) or _holder_of(store, key, ending)
 
 
 def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
@@ -338,17 +340,18 @@ def _resolve_dependencies(
 
 
 def resolve_dependency(
-    store: Store, plan: SubmissionPlan, found: FinishedDependency | None, task: TaskId, lookup_index: int
+    store: Store, plan: SubmissionPlan, found: FinishedDependency | None, dependency: TaskId, lookup_index: int
 ) -> None:
     """Check that a dependency is in the replicated state, or else that the proposer has `found` it in its history.
 
     In the second case, add its outcome to the plan.
     """
-    if task not in store.tasks.records and task not in store.history.tombstones.records:
-        store.check_lookup(lookup_index)
-        if found is None or found.state not in TERMINAL_STATES:
-            raise Rejection("unknown_dependency", field="after", task=task)
-        plan.found[task] = found
+    if dependency in store.tasks.records or dependency in store.history.tombstones.records:
+        return
+    store.check_lookup(lookup_index)  # The proposer's search of its history must be recent enough.
+    if found is None or found.state not in TERMINAL_STATES:
+        raise Rejection("unknown_dependency", field="after", task=dependency)
+    plan.found[dependency] = found
 
 
 def check_limits(store: Store, plan: SubmissionPlan) -> None:
@@ -383,14 +386,15 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
 def _check_changes_to_existing(store: Store, plan: SubmissionPlan) -> int:
     """Check the signals and debounced replacements of a submission, and return the bytes that they add.
 
-    They may create no task, so the check of the quotas would not notice that their namespace is closed.
+    This also rejects a closed namespace. `check_quotas` sees only new tasks, and these changes may create none.
     """
     for request, _ in plan.signals:
         namespaces.check_open(store, request.namespace)
     size = signals.check_start_signals(store, plan.signals)
-    for replaced, task in plan.replacements.items():
-        namespaces.check_open(store, task.namespace)
-        size += live_bytes_of(task) - live_bytes_of(plan.new.get(replaced) or store.tasks.records[replaced])
+    for replaced_id, replacement in plan.replacements.items():
+        namespaces.check_open(store, replacement.namespace)
+        replaced = plan.new.get(replaced_id) or store.tasks.records[replaced_id]
+        size += live_bytes_of(replacement) - live_bytes_of(replaced)
     return size
 
 
@@ -439,7 +443,8 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
     task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
     # The plan has a digest only for a next run, whose arguments may be older than the handler's current types.
     task.types_digest = plan.types_digest or task.types_digest
-    # A repeated call must replace the list of its earlier run. A new task without options has nothing to record.
+    # Record the options that the submission has chosen itself, because a manual retry keeps them. A repeated call does
+    # so even if it has chosen none, to overwrite the choices that its record has copied from `old`.
     if old or new.own_options or new.options is not None:
         note_own_options(store, task, new)
     _link_to_unique_key(store, task)
@@ -453,7 +458,9 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
 
     This does not add the dependency on the previous task, which is already in the plan (see `_plan_by_unique_key`).
     """
-    if (key := unique_key_of(task)) is None or (latest := _holder_of(store, key)) is None:
+    if (key := unique_key_of(task)) is None:
+        return
+    if (latest := _holder_of(store, key)) is None:
         return
     holder = store.tasks.records[latest]
     # Note in a debounced holder that it has a successor. If the holder fails, its manual retry is then rejected,
@@ -783,7 +790,8 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     store.attach(task)
     # The priority may have changed, so what the task and its dependencies inherit is computed again.
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
-    if task.state is not State.READY or runtime.delay.until_age > store.age:
+    stays_ready = task.state is State.READY and runtime.delay.until_age <= store.age
+    if not stays_ready:
         transitions.enqueue(store, task, "debounced")
         return
     # The task keeps its place in the queue, or else steady submissions would keep it behind a backlog forever.

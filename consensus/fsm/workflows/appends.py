@@ -149,10 +149,11 @@ def check_stopped(store: Store, task: Task, calls: dict[TaskId, Called]) -> None
     (`calls`), so it also covers a call that the workflow has cancelled before submitting a task for it.
     """
     abandoned = store.workflows.abandoned.records.get(task.id)
-    stopping = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
-    for call, record in calls.items():
-        # A round above 0 means that a retry repeats the call.
-        if record.round and (call in store.tasks.records or call in store.stopping.records or call in stopping):
+    abandoned_ids = () if abandoned is None else {*abandoned.children, *abandoned.to_cancel}
+    for call, called in calls.items():
+        if not called.round:
+            continue  # The call is made for the first time, so it has no earlier task.
+        if call in store.tasks.records or call in store.stopping.records or call in abandoned_ids:
             raise Rejection("delayed.unfinished", task=call)
 
 

@@ -35,7 +35,7 @@ def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> 
     """
     if not record.backlog:
         record.backlog = store.next_ticket()  # A new backlog gets a unique ID.
-    # The number is part of the table's key, so one that is already in use is replaced too.
+    # Take a new number if the signal has none (0), or if storing it would overwrite another signal with that number.
     number = signal.backlog_number
     while not number or (record.backlog, number) in store.workflows.backlog_signals.records:
         number = store.next_ticket()

@@ -100,15 +100,18 @@ def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId)
     store.workflows.abandoned.touch(abandoned.parent)
     store.throttle_index.suspect(abandoned.parent)  # Its remaining children may all be part of a deadlock.
     abandoned.children = [each for each in abandoned.children if each != child]
-    return None if abandoned.children else store.workflows.abandoned.drop(abandoned.parent).call
+    if abandoned.children:
+        return None
+    # `withhold_outcome` has stored the outcome in `call`, together with the ID of the workflow that waits for it.
+    return store.workflows.abandoned.drop(abandoned.parent).call
 
 
 def note_caller(store: Store, task: Task, parent: TaskId) -> None:
     """Set the flags of an ending task that depend on what its parent workflow is doing.
 
     - `failed_while_awaited` says that the failure is the workflow's to handle, so the task cannot be retried by itself.
-    - `is_needed_for_retry` keeps the task in the history for as long as a failure, because a retry of the workflow will
-      ask for its result.
+    - `is_needed_for_retry` makes the history retain a successful task for as long as it retains failed tasks, because a
+      retry of the workflow will ask for the result.
     """
     record = journals.find_open(store, parent)
     abandoned = store.workflows.abandoned.records.get(parent)

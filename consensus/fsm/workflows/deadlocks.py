@@ -53,7 +53,11 @@ def resolve(store: Store, fail_task: FailTask) -> None:
 
 
 def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> Collection[WaitNode]:
-    """Return the knot that contains a node, which is empty if there is none. The `cleared` nodes are in no knot."""
+    """Return the knot that contains `start`, or an empty collection if `start` is in no knot.
+
+    A *knot* is a deadlock: a set of nodes that all wait for each other, directly or indirectly, and for nothing else.
+    The `cleared` nodes are already known to be in no knot.
+    """
     # Search depth first for everything that `start` waits for, and note who waits for each node. A single node that can
     # make progress shows that there is no knot.
     waiters = defaultdict[WaitNode, list[WaitNode]](list, {start: []})
@@ -77,6 +81,7 @@ def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> 
         node = pending.pop()
         knot.add(node)
         pending += waiters.pop(node, ())
+    # A node that is left in `waiters` does not wait for `start`, so `start` is in no knot.
     return () if waiters else knot
 
 
@@ -93,13 +98,13 @@ def _list_awaited(store: Store, node: WaitNode) -> Collection[WaitNode]:
     if node in store.stopping.records or (abandoned is not None and abandoned.to_cancel):
         # A handler that stops, or a child that is about to be cancelled, will change the graph by itself.
         return ()
-    cancelled = [] if abandoned is None else abandoned.children
-    if task is None:
-        return cancelled
+    abandoned_children = [] if abandoned is None else abandoned.children
+    if task is None:  # The task has ended.
+        return abandoned_children
     # An unfinished task has abandoned children only if it was retried. They count as edges only if it also waits for
     # something else, because it can otherwise proceed without them.
     awaited = _list_awaited_by_task(store, task)
-    return [*awaited, *cancelled] if awaited else ()
+    return [*awaited, *abandoned_children] if awaited else ()
 
 
 def _list_awaited_by_task(store: Store, task: Task) -> Collection[WaitNode]:
@@ -129,10 +134,11 @@ def _has_time_limit(task: Task) -> bool:
     A deadline no longer applies to a workflow that is already cleaning up after a cancellation (`is_cancelling`).
     """
     runtime = task.runtime or EMPTY_RUNTIME
-    ends_at_deadline = task.deadline_ms and task.options is not None and task.options.at_deadline == "cancel"
-    return bool(
-        runtime.limits.total_due or runtime.limits.expires_at_ms or (ends_at_deadline and not runtime.is_cancelling)
-    )
+    if runtime.limits.total_due or runtime.limits.expires_at_ms:
+        return True
+    if not task.deadline_ms or runtime.is_cancelling:
+        return False
+    return task.options is not None and task.options.at_deadline == "cancel"
 
 
 def _is_child(store: Store, task: Task) -> bool:
@@ -148,6 +154,7 @@ def _end_deadlock(store: Store, knot: Collection[WaitNode], fail_task: FailTask)
     If the victim's outermost workflow was submitted before a deploy changed one of the throttles, the deploy may have
     caused the deadlock. A queued task, preferably the victim, is then admitted instead.
     """
+    # A ready task in a knot waits for a throttle.
     queued = [task for task in _list_tasks(store, knot) if task.state is READY or task.pending_dependencies]
     victim = max(queued, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
     # Admission makes a task a holder, and a task can hold only one throttle. This excludes a failed workflow that still

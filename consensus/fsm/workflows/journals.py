@@ -107,10 +107,14 @@ def read_all(store: Store, record: WorkflowRecord) -> list[JournalEntry]:
 def read_chunks(
     record: WorkflowRecord, chunk_at: Callable[[int], JournalChunk], start: int, limit_bytes: int
 ) -> list[JournalEntry]:
-    """Like `read`, but get each chunk by its number from `chunk_at`, so that the journal can be in an archive."""
+    """Return a journal's entries from the position `start`, up to the end of the chunk that reaches `limit_bytes`.
+
+    A journal is stored in numbered chunks of entries. `chunk_at` fetches a chunk, from the store or from an archive.
+    """
     entries: list[JournalEntry] = []
     if start >= record.length:
         return entries
+    # Find the chunk that contains `start`, which is the last chunk that begins at or before that position.
     first = bisect_right(range(record.chunks), start, key=lambda number: chunk_at(number).start) - 1
     for chunk in map(chunk_at, range(first, record.chunks)):
         entries += chunk.decode()[max(0, start - chunk.start) :]

@@ -50,8 +50,11 @@ def find_obstacle(store: Store, task: Task) -> Obstacle:
     """Return why an ended workflow cannot continue from its journal, or "" if it can or has not started."""
     if task.runtime is None or not task.runtime.has_journal:
         return ""
-    is_retained = task.id in store.workflows.journals.records or archive.needs_restore(store, task)
-    return task.runtime.retry_outlook.obstacle or ("" if is_retained else "journal_lost")
+    has_stored_journal = task.id in store.workflows.journals.records or archive.needs_restore(store, task)
+    noted_obstacle = task.runtime.retry_outlook.obstacle  # For example, the workflow was ended during its cleanup.
+    if noted_obstacle:
+        return noted_obstacle
+    return "" if has_stored_journal else "journal_lost"
 
 
 def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:

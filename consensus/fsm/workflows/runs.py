@@ -77,8 +77,7 @@ def _begin_journal(store: Store, task: Task, record: WorkflowRecord) -> None:
     """Append the `Started` entry, and pin the handler's version, the seed and which dependencies have a result.
 
     Every replay must see these unchanged. The version is the one that a rollout has selected, or else the oldest that
-    the attempt's peer provides. A dependency without a result is recorded because it could be retried and succeed
-    later, and a replay must not see that result.
+    the attempt's peer provides.
     """
     store.tasks.touch(task.id)
     runtime = runtime_of(task)
@@ -87,6 +86,7 @@ def _begin_journal(store: Store, task: Task, record: WorkflowRecord) -> None:
     runtime.variants = runtime.variants.with_version(record.version)
     store.mark_journal_started(task)
     journals.mark_workflow(store, task)  # Its handler may have been unknown at the submission.
+    # A dependency without a result could be retried and succeed later. A replay must not see that later result.
     ended = store.history.tombstones.records
     record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
     limits = (store.bounds.journal_entries, store.bounds.journal_bytes)

@@ -37,20 +37,21 @@ def deliver_passed(store: Store, passed: unread_signals.PassedSignals | None) ->
 def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
     """Deliver a signal or an update to an unfinished workflow.
 
-    If a descendant of the workflow has sent it, `child` is the ID of the workflow's own child from which the sender
-    descends, or of the sender if that is a child. A retry that discards that child discards the signal too.
+    `child` is set if the sender descends from the workflow. If A has called B and B has called C, a signal to A from
+    either B or C has B's ID as `child`. A retry of A that discards the call of B then discards the signal too.
     """
     key = command.update_key
-    if key:  # This is an update, which its caller may repeat until it has the reply.
-        if updates.is_repeated(updates.find_recent(store, command.task, key), command.name, command.value):
+    if key:  # Only an update has a key. Its caller may resend it, but it must be delivered only once.
+        recent_update = updates.find_recent(store, command.task, key)
+        if updates.is_repeated(recent_update, command.name, command.value):
             return
-        # The update may also repeat an older one, whose outcome is only in the history. The peer that proposed the
-        # command has searched for it there, and the command is rejected if that search is out of date.
+        # Older updates are only in the history, which the proposer has searched for this key.
+        # Reject the command if that search is out of date.
         store.check_lookup(command.lookup_index)
     task = transitions.live_task(store, command.task)
     record = journals.find_open(store, task.id)
     declared = store.declaration_of(task.handler)
-    if task.is_in_failure_handler:
+    if task.is_in_failure_handler:  # The task has already failed.
         raise Rejection("already_ended.task", task=task.id, state=State.FAILED)
     # A handler that no peer has declared yet may turn out to be a workflow.
     if record is None and declared is not None and not declared.is_workflow:
@@ -106,7 +107,8 @@ def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int
         raise Rejection("not_a_workflow", task=receiver, handler=request.handler)
     if record is not None and is_full(store, record, is_awaited=signal.name in record.awaited):
         raise Rejection("too_many_signals", task=receiver)
-    return len(encode(request)) + UPDATE_BYTES * signal.is_update
+    pending_update_bytes = UPDATE_BYTES if signal.is_update else 0
+    return len(encode(request)) + pending_update_bytes
 
 
 def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
@@ -117,7 +119,7 @@ def send_start_signal(store: Store, request: NewTask, task: Task) -> None:
     key.
     """
     signal = request.signal
-    update = 0
+    update = 0  # This is the number of the update, or 0 for a plain signal.
     assert signal is not None
     assert request.options is not None
     if signal.is_update:

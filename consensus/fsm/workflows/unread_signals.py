@@ -222,9 +222,10 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     _note_progress(record, in_journal)
     existing_run = find_receiver(store, task, task.id)
     is_force_cancelled = record.inherited_fate == "discard"
-    # Inherited signals are dropped to prevent an endless chain of new runs. Giving them to a workflow that already
-    # exists starts no run, so "drop" applies only if there is no `existing_run`.
-    drops_inherited = is_force_cancelled or (record.inherited_fate == "drop" and existing_run is None)
+    # The fate is still "drop" if this run has read no signal with start. A new run for the same signals could end in
+    # the same way, and so on forever. Passing the signals to an existing run starts no such chain.
+    risks_endless_runs = record.inherited_fate == "drop" and existing_run is None
+    drops_inherited = is_force_cancelled or risks_endless_runs
     # The inherited signals are those with a backlog number up to `inherited_until`. A limit of 0 drops none.
     dropped_until = record.inherited_until if drops_inherited else 0
     record.inherited_fate = "pass_on"  # After a manual retry, the dropped signals get another chance.
@@ -269,8 +270,9 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
 def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:
     """Divide the unread signals into those that are passed on, refused and dropped. This changes nothing.
 
-    The signals with a backlog number from 1 to `dropped_until` are inherited ones that must not be passed on. An update
-    among them is refused instead of dropped, because its caller is waiting for an answer.
+    - A signal with start is passed on, unless its backlog number is from 1 to `dropped_until`. It is then dropped.
+    - An update that is not passed on is refused, never dropped, because its caller is waiting for an answer.
+    - A plain signal without start belongs to no group, and stays in the journal.
     """
     groups = SortedSignals(passed={}, refused={}, dropped={})
     for position, signal in found.unread.items():
@@ -308,10 +310,10 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
     """
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
     run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
-    dropped_by = "" if dropped_until is None else task.id
+    dropped_by = "" if dropped_until is None else task.id  # A next run with `dropped_by` fails at once.
     store.next_runs.append(NextRun(replace(request, id=run), types_digest, dropped_by))
-    # `next_ticket` issues the backlog numbers, so no signal in the backlog has a number above `now.tickets`.
-    next_run = WorkflowRecord(run, inherited_until=dropped_until or store.now.tickets)
+    latest_backlog_number = store.now.tickets  # This counter issues the backlog numbers.
+    next_run = WorkflowRecord(run, inherited_until=dropped_until or latest_backlog_number)
     store.workflows.journals.put(next_run)
     return next_run
 

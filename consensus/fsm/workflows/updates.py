@@ -43,9 +43,13 @@ def find_at(store: Store, record: WorkflowRecord, position: int) -> UpdateRecord
     """Return the update at a position of a journal, if it is pending and that workflow still has it."""
     # A limit of one byte reads a single chunk. The first entry of the result is the one at `position`.
     entries = read(store, record, position, 1)
-    signal = entries[0].event if entries else None
-    update = store.workflows.updates.records.get(signal.update) if isinstance(signal, Signalled) else None
-    return update if update is not None and update.run == record.task else None
+    event = entries[0].event if entries else None
+    if not isinstance(event, Signalled):
+        return None
+    update = store.workflows.updates.records.get(event.update)
+    if update is None or update.run != record.task:
+        return None  # The entry is a plain signal, or the update has been settled or passed to a next run.
+    return update
 
 
 def find_recent(store: Store, task: TaskId, key: str) -> UpdateRecord | None:

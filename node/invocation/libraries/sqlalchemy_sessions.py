@@ -72,14 +72,14 @@ class SessionScope:
         can close them. In a test mode, the attempt runs inside the test's call. If the test has an open transaction,
         the result is `shared` itself, so that the handler sees the test's uncommitted rows.
         """
-        caller = shared() if self.is_in_test_mode and shared.has() else None
-        # A session whose commit has started the task is not active, and cannot run statements yet.
-        if caller is not None and caller.is_active and _unwrap(caller).in_transaction():
+        test_session = shared() if self.is_in_test_mode and shared.has() else None
+        # If the test's commit has started this task, its session is not active, and cannot run statements yet.
+        if test_session is not None and test_session.is_active and _unwrap(test_session).in_transaction():
             return shared
         options = {}
         # A test may bind its session to a connection that it rolls back afterwards. New sessions then use that too.
-        if caller is not None and isinstance(_unwrap(caller).bind, Connection):
-            options = {"bind": caller.bind, "join_transaction_mode": _unwrap(caller).join_transaction_mode}
+        if test_session is not None and isinstance(_unwrap(test_session).bind, Connection):
+            options = {"bind": test_session.bind, "join_transaction_mode": _unwrap(test_session).join_transaction_mode}
 
         def create() -> Any:
             session = shared.createfunc(**options)
@@ -122,10 +122,12 @@ class SessionScope:
         kind must be released inside SQLAlchemy's greenlet. A session stays open if it belongs to a thread or asyncio
         task that outlives the handler.
         """
-        for sessions, release in ((self._created, "close"), (self.in_transaction, "rollback")):
-            for session, user in sessions.copy().items():
-                if _is_async(session) is is_async and (user is self._handler or _has_ended(user)):
-                    getattr(session, release)()
+        for session, user in self._created.copy().items():
+            if _is_async(session) is is_async and (user is self._handler or _has_ended(user)):
+                session.close()
+        for session, user in self.in_transaction.copy().items():
+            if _is_async(session) is is_async and (user is self._handler or _has_ended(user)):
+                session.rollback()
 
     def _leave(self) -> None:
         """End the scope. Raise if another attempt has rolled back this one's changes, so that it cannot succeed."""

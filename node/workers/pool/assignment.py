@@ -66,9 +66,8 @@ def choose_start_mode(job: WorkerJob, capacity: Capacity) -> StartMode:
 def use_capacity(capacity: Capacity, job: WorkerJob, mode: StartMode, *, has_worker: bool) -> Capacity:
     """Return the capacity that is left after the pool has looked for a worker for one attempt.
 
-    `has_worker` says whether the pool has found one. Even without a worker, an async attempt keeps its place and an
-    isolated attempt keeps its thread for the rest of this pass. Any other attempt uses a thread only if it has a
-    worker.
+    The pool calls this for each attempt during a pass over its queue. `has_worker` says whether it has found a worker.
+    An async attempt uses its place on the event loop in either case.
     """
     if mode is StartMode.ASYNC:
         return capacity._replace(free_async=capacity.free_async - 1)
@@ -79,7 +78,8 @@ def use_capacity(capacity: Capacity, job: WorkerJob, mode: StartMode, *, has_wor
         waiting = capacity.waiting_for_isolated + 1
         return capacity._replace(free_threads=capacity.free_threads - 1, waiting_for_isolated=waiting)
     if mode is StartMode.PREFETCH and (not has_worker or capacity.waiting_for_isolated):
-        # An attempt stays in the pool's queue. Prefetched attempts get free threads first, and would overtake it.
+        # This attempt or an earlier isolated attempt stays in the pool's queue. Later attempts must not be prefetched,
+        # because prefetched attempts get free threads first, and would overtake it.
         return capacity._replace(may_prefetch=False)
     return capacity
 
@@ -166,4 +166,6 @@ def choose_isolated(job: WorkerJob, serving: list[Worker], *, can_start_worker: 
             return worker
     # The handler is async and every idle worker has seen another namespace, or no worker is idle.
     should_start_worker = can_start_worker and len(idle) < NAMESPACE_WORKERS
-    return idle[-1] if idle and not should_start_worker else None
+    if should_start_worker or not idle:
+        return None
+    return idle[-1]

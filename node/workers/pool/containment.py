@@ -163,11 +163,12 @@ class Containment:
         innocent = [job for job in not_executing if not job.fault]
         if innocent or any(not job.fault for job in worker.stopping.values()):
             worker.has_innocent_attempts = True  # This stays set after `_abandon` has removed those attempts.
-        if len(not_executing) != len(worker.running_jobs):  # A synchronous handler or step keeps the worker alive.
+        has_synchronous_call = len(not_executing) != len(worker.running_jobs)
+        if has_synchronous_call:
             self._abandon(worker, innocent)
-        # Abandoned attempts keep their connections and child processes for as long as their worker lives. A culprit
-        # that is alone may finish, which saves running it again, unless its worker would prevent the start of another.
         elif worker.has_innocent_attempts or self._supervisor.is_near_limit:
+            # The kill frees the connections and child processes of the innocent attempts, or makes room for another
+            # worker. If neither is needed, the culprit may finish here, which saves running it again.
             self._supervisor.kill(worker, worker.evacuation_reason)
 
     def _abandon(self, worker: Worker, jobs: list[WorkerJob]) -> None:
@@ -210,15 +211,13 @@ def _credit_gil_delay(worker: Worker, holders: Collection[WorkerJob], now: float
 
     `holders` are the attempts that may hold the GIL. An attempt gets no credit if it has caused the hold itself, which
     is known only if it is the sole holder or is alone in its worker. If there are several holders, all get credit.
-
-    `threads_silent_s` is the length of the whole hold so far, and every check passes here. It is therefore not added:
-    checks after 1 s and 2 s give a delay of 2 s, and not 3 s. An attempt that started during the hold is credited only
-    with the time since its start.
     """
     for job in worker.running_jobs:
         is_only_holder = list(holders) == [job]
         if not is_only_holder and worker.has_neighbours:
-            job.delayed_s = max(job.delayed_s, min(worker.heartbeat.threads_silent_s, now - job.started_at))
+            hold_s = worker.heartbeat.threads_silent_s
+            blocked_s = min(hold_s, now - job.started_at)  # The attempt may have started during the hold.
+            job.delayed_s = max(job.delayed_s, blocked_s)  # Each check sees the whole hold, so a sum would be too high.
 
 
 # --- Blame ---

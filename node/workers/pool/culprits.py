@@ -47,7 +47,7 @@ def read_stack(worker: Worker, thread: int | None) -> str:
 def describe_location(stack: str) -> str:
     """Summarize the application's innermost frames in a formatted stack, for the short text of an event."""
     frames = re.findall(r'^  File "(.*)", line (\d+), in (.*)$', stack, re.MULTILINE)
-    application_frames = [frame for frame in frames if not frame[0].startswith(LIBRARY_DIRECTORIES)]
-    frames = (application_frames or frames)[-FRAMES_IN_REASON:]
-    places = [f"{function} ({PurePath(path).name}:{line})" for path, line, function in reversed(frames)]
+    application_frames = [(path, line, name) for path, line, name in frames if not path.startswith(LIBRARY_DIRECTORIES)]
+    innermost = (application_frames or frames)[-FRAMES_IN_REASON:]
+    places = [f"{name} ({PurePath(path).name}:{line})" for path, line, name in reversed(innermost)]
     return f" in {', called from '.join(places)}" if places else ""

@@ -279,32 +279,35 @@ class WorkerPool:
     def slots_for(self, handler: str) -> int:
         """Return how many attempts the pool may hold in total if the next one has this handler.
 
-        Async attempts and attempts that need a thread have separate limits, but the caller compares the result with the
-        number of all attempts. The result is therefore the limit for the handler's kind plus the attempts of the other
-        kind. With 16 threads and 100 running async attempts, it is 116 for a synchronous handler, plus any prefetch.
+        Each kind of attempt has its own limit, but the caller compares the result with the number of all attempts. The
+        result is therefore the limit for the handler's kind plus the current attempts of other kinds. With 16 threads
+        and 100 running async attempts, it is 116 for a synchronous handler, plus any prefetch.
 
         In place of a handler's name, `ISOLATED_TASK` asks about a culprit, which runs alone whatever its handler is.
         """
         if self._unavailable_reason() or handler in self._handlers_awaiting_worker:
             return 0
-        traits = self.supervisor.manifest.find(handler) or HandlerTraits(isolated=handler == ISOLATED_TASK)
+        is_culprit = handler == ISOLATED_TASK
+        traits = self.supervisor.manifest.find(handler) or HandlerTraits(isolated=is_culprit)
         if traits.isolated and self.supervisor.isolation_problem:
             return 0
         if traits.is_async and not traits.isolated:
             return self._thread_jobs + self.settings.max_async
         slots = self._async_jobs + self.settings.max_threads
-        if handler == ISOLATED_TASK:
-            # Culprits tend to run until their timeout, so they get only half of the threads. `other_jobs` is added
-            # because the caller counts all attempts.
+        if is_culprit:
+            max_culprits = max(1, self.settings.max_threads // 2)  # Culprits tend to keep a thread until their timeout.
             other_jobs = sum([not job.is_isolated_suspect for job in self._jobs.values()])
-            return min(slots, other_jobs + max(1, self.settings.max_threads // 2))
-        return slots if traits.isolated else slots + self._count_prefetch(self._find_estimate(handler))
+            return min(slots, other_jobs + max_culprits)
+        if traits.isolated:
+            return slots  # An isolated attempt is never prefetched.
+        return slots + self._count_prefetch(self._find_estimate(handler))
 
     def short_slots_for(self, handler: str) -> int:
-        """Return how many attempts of a handler are so little work that this peer should not pass them to other peers.
+        """Return how many attempts of a handler the pool can hold and still finish within a short time.
 
-        A peer that receives such tasks from a client runs them itself. The answer is 0 while the attempt that has gone
-        longest without progress exceeds its estimate, because a handler that used to be short may now be slow.
+        Up to this number, a peer that receives tasks from a client runs them itself instead of passing them on. The
+        answer is 0 while the attempt that has gone longest without progress exceeds its estimate, because a handler
+        that used to be short may now be slow.
         """
         # `_jobs` is in the order in which `progress_at` was set.
         if (oldest := next(iter(self._jobs.values()), None)) is not None:
@@ -373,8 +376,8 @@ class WorkerPool:
 
         Each worker may run at least one such step, so that synchronous tasks cannot stop its workflows altogether.
 
-        An async workflow holds no thread of its own. `step_limit` includes the worker's `thread_limit`, because the
-        worker counts its synchronous handlers and these steps together against the larger of the two limits.
+        `step_limit` covers a worker's synchronous handlers and these steps together. For example, a worker that has 3
+        threads for handlers and a share of 2 free threads gets a `step_limit` of 5.
         """
         workers = [worker for worker in self.supervisor.workers if worker.async_workflows and not worker.isolated]
         if workers:
@@ -572,13 +575,14 @@ class WorkerPool:
         # A service manager sends its stop signal to every process, so a handler may fail only because its child
         # process has ended. Such an attempt must not use up a retry.
         may_have_failed_by_signal = message.signalled and not job.cancel_reason
-        if not may_have_failed_by_signal or not isinstance(outcome, Failed):
-            self._report(job, outcome)
-        elif self.supervisor.is_stopping:
-            self._report(job, Returned("draining"))
+        if may_have_failed_by_signal and isinstance(outcome, Failed):
+            if self.supervisor.is_stopping:
+                self._report(job, Returned("draining"))
+            else:
+                # If the peer begins to stop in the meantime, `drain` requeues the attempt.
+                self._loop.call_later(SIGNAL_GRACE_S, self._report_signalled_failure, job, outcome)
         else:
-            # If the peer begins to stop in the meantime, `drain` requeues the attempt.
-            self._loop.call_later(SIGNAL_GRACE_S, self._report_signalled_failure, job, outcome)
+            self._report(job, outcome)
 
     def _review_outcome(self, worker: Worker, job: WorkerJob, outcome: AttemptOutcome) -> AttemptOutcome:
         """Return the outcome to report for a finished attempt, which is normally the one that its worker has sent.
@@ -662,7 +666,7 @@ class WorkerPool:
     def _find_requesting_job(self, worker: Worker, task: TaskId, fence: int) -> WorkerJob | None:
         """Return the attempt that a request names, or None if the worker may not act for it."""
         job = self._jobs.get((task, fence))
-        if job is None and fence:  # The fence of an offline attempt is 0.
+        if job is None and fence != 0:  # Only an offline attempt has the fence 0.
             # A stopping attempt may still release its locks. The cluster rejects its other writes.
             job = next((each for each in worker.stopping.values() if each.key == (task, fence)), None)
         if job is None:
@@ -951,22 +955,22 @@ class WorkerPool:
         self._cancel(job, "timeout")
         is_in_sync_call = job.seen_in_sync_call_at >= self._checked_at
         if is_still_delayed and not worker.is_process and not is_in_sync_call:
-            # A neighbour blocks the event loop of an in-process worker, which cannot be killed. The attempt is
-            # reported now, because the worker can cancel it only when the loop runs again. One in a synchronous call
-            # is excluded, because an outcome must not be reported while its handler is running.
+            # A neighbour blocks the event loop, so the worker cannot cancel the attempt. An in-process worker cannot be
+            # killed either. The pool therefore reports the outcome itself, which is safe only because no thread is
+            # running the attempt's handler.
             worker.detach(job)
             self._report(job, self._decide_timeout_outcome(job))
 
     def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
         """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL.
 
-        One check asks the worker for a dump of its stacks, and a later one reads the attempt's stack from it. If the
-        worker's threads have had a heartbeat within `STACK_WAIT_S`, no dump is requested, and the latest one is used.
+        Each periodic check calls this method until the attempt is reported. The attempt's stack comes from the worker's
+        latest dump of all stacks. One dump is requested for each hold of the GIL, and serves all attempts.
         """
-        thread_beat_at = worker.state.thread_beat_at
-        # The last heartbeat of the worker's threads marks the start of the hold. A dump that is newer than that
-        # heartbeat belongs to the same hold, and serves every attempt in the worker.
-        if thread_beat_at <= now - STACK_WAIT_S and worker.dumped_at < thread_beat_at:
+        last_beat_at = worker.state.thread_beat_at  # The heartbeat stops while the GIL is held.
+        is_gil_still_held = last_beat_at <= now - STACK_WAIT_S
+        is_dump_outdated = worker.dumped_at < last_beat_at
+        if is_gil_still_held and is_dump_outdated:
             worker.dump_stacks(now)
         if now - worker.dumped_at >= BUSY_CHECK_S:  # The worker has had time to write the dump.
             threads = [activity.thread for activity in worker.state.activities() if activity.slot == job.slot]

@@ -90,15 +90,15 @@ class ProcessWorker(Worker, asyncio.Protocol):
     def __init__(self, init: InitWorker, launch: Launcher, listener: WorkerListener) -> None:
         """Start the process. Raises OSError."""
         # The worker gets its own copies of the descriptors, so the peer keeps only its end of the socket.
-        with contextlib.ExitStack() as stack, contextlib.ExitStack() as on_error:
+        with contextlib.ExitStack() as close_always, contextlib.ExitStack() as close_on_error:
             memory_fd = create_memory_file()
-            stack.callback(os.close, memory_fd)
+            close_always.callback(os.close, memory_fd)
             super().__init__(SharedState(memory_fd), isolated=init.isolated)
             own_end, worker_end = socket.socketpair()
-            stack.enter_context(worker_end)
-            on_error.enter_context(own_end)
+            close_always.enter_context(worker_end)
+            close_on_error.enter_context(own_end)
             self._reaper = launch(worker_end.fileno(), memory_fd)
-            on_error.pop_all()
+            close_on_error.pop_all()  # The launch has succeeded, so `own_end` stays open.
         self._listener = listener
         self._loop = asyncio.get_running_loop()
         self._init = init
@@ -150,7 +150,8 @@ class ProcessWorker(Worker, asyncio.Protocol):
         """
         assert self._transport is not None
         self._greeting = received
-        has_prefix = GREETING_PREFIX.startswith(received[: len(GREETING_PREFIX)])  # It may still be incomplete.
+        # The second test covers a prefix of which only a part has arrived.
+        has_prefix = received.startswith(GREETING_PREFIX) or GREETING_PREFIX.startswith(received)
         line, newline, _ = received[:GREETING_MAX_BYTES].partition(b"\n")
         if has_prefix and not newline and len(line) < GREETING_MAX_BYTES:
             return  # The rest of the line has yet to arrive.
@@ -296,8 +297,9 @@ class ForkServer:
 def _describe_exit(code: int) -> str:
     """Describe how a worker has ended, given the exit code of its reaper.
 
-    If a signal has killed the worker, the code is `SIGNAL_EXIT_BASE` plus the signal's number. If one has killed the
-    reaper itself, the code is the negated number.
+    The reaper is the worker's parent process, and normally passes on the worker's exit code. If a signal has killed the
+    worker, the code is `SIGNAL_EXIT_BASE` (128) plus the signal's number, such as 137 for SIGKILL. If a signal has
+    killed the reaper itself, the code is the negated number, such as -9.
     """
     signum = -code if code < 0 else code - reaper.SIGNAL_EXIT_BASE
     if 0 < signum <= signal.SIGSYS:  # On Linux, this is the last standard signal. Most later ones have no name.

@@ -193,7 +193,7 @@ class WorkerSupervisor:
         self._is_start_failure_fatal = wait_s is None
         self._start_worker(isolated=False)
         await self.wait_for_first_start(wait_s)
-        if self._is_start_failure_fatal:  # A worker that becomes ready clears the flag.
+        if self._is_start_failure_fatal:  # `_on_ready` would have cleared the flag, so the worker has failed.
             raise HandlerModuleError(self._start_problem)
 
     async def wait_for_first_start(self, wait_s: float | None) -> None:
@@ -247,10 +247,12 @@ class WorkerSupervisor:
         for worker in self.workers:
             # A worker process with stuck handlers is killed. A worker in this process cannot be, and each stuck handler
             # may keep a thread, so the peer must stop claiming tasks.
-            if not worker.is_process and (stuck := len(self._list_stuck(worker))) > MAX_STUCK_THREADS:
-                return f"{stuck} handlers are still running after a timeout or cancellation"
+            if not worker.is_process:
+                stuck = len(self._list_stuck(worker))
+                if stuck > MAX_STUCK_THREADS:
+                    return f"{stuck} handlers are still running after a timeout or cancellation"
             if worker.serving and not (worker.isolated or worker.for_suspects):
-                return ""
+                return ""  # This worker can run ordinary attempts.
         return self._explain_missing_worker()
 
     def _explain_missing_worker(self) -> str:
@@ -373,6 +375,7 @@ class WorkerSupervisor:
         """
         workers = self._list_load_sharing()
         excess_jobs = waiting_for_core + sum([max(0, len(worker.jobs) - 1) for worker in workers])
+        # `_max_shared` limits the workers that share this load, and `_spare_shared` those of all namespaces together.
         room = min(self._max_shared - len(workers), self._spare_shared)
         # The number of workers at most doubles at a time.
         wanted = min(excess_jobs, len(workers), room) - self._count_starting(isolated=False)
@@ -386,9 +389,10 @@ class WorkerSupervisor:
                 self._start_worker(isolated=False)
 
     def _list_load_sharing(self) -> list[Worker]:
-        """Return the busiest shared worker and those that could take its attempts.
+        """Return the shared workers that must all be overloaded before the peer adds another.
 
-        An idle worker that is reserved for another namespace cannot relieve the busiest one.
+        These are the busiest worker and the workers that could take its attempts. For example, an idle worker that is
+        reserved for another namespace is left out, because it cannot relieve the busiest worker.
         """
         serving = self.serving(isolated=False)
         busiest = max(serving, key=lambda worker: (worker.cpu.is_saturated, len(worker.jobs)), default=None)
@@ -486,8 +490,9 @@ class WorkerSupervisor:
         self._retire_idle(shared, now)
         self._replenish()
         if self.isolation_problem or (shared and self._installation_problem):
-            # Only a successful start clears these problems, but the peer claims no task that would need a new worker.
-            # It therefore starts one as a probe.
+            # Only a successful start clears these problems, but they keep the peer from claiming the tasks that would
+            # cause a start. The peer therefore starts a worker as a probe. Without a shared worker, the start in
+            # `_replenish` already tests the installation.
             self.request_isolated(1)
         self._add_shared_if_overloaded(elapsed_s, waiting_for_core)
         if self._settings.stops_last_worker:  # A peer that scales to zero keeps no fork server either.
@@ -507,11 +512,12 @@ class WorkerSupervisor:
         """Retire the idle workers that the peer does not keep ready. `shared` has the serving ones, oldest first.
 
         The peer keeps its oldest shared worker unless it may scale to zero, and its oldest isolated one if
-        `_keeps_isolated_ready`. The flag is set without `retire`, because these workers do not count as restarts.
+        `_keeps_isolated_ready`. This method does not call `retire`, which would count each idle worker as a restart.
         """
         isolated = self.serving(isolated=True)
         spare_isolated = isolated[1:] if self._keeps_isolated_ready else isolated
-        for worker in (*shared[1:], *spare_isolated, *self.serving(isolated=False, for_suspects=True)):
+        suspect_workers = self.serving(isolated=False, for_suspects=True)
+        for worker in (*shared[1:], *spare_isolated, *suspect_workers):
             if worker.has_idled(now):
                 worker.retired = True
         if len(shared) == 1 and self._may_scale_to_zero(shared[0], now):
@@ -529,7 +535,11 @@ class WorkerSupervisor:
         return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
-        """Warn of a slow start, and abort one that seems to hang."""
+        """Warn of a slow start, and abort a start that seems to hang.
+
+        The warning depends on the start's age. The timeout depends on `waited_s`, so that a worker that is busy
+        computing gets more time.
+        """
         worker.start.add_wait(elapsed_s, is_computing=worker.cpu.sample_start(worker.pid, elapsed_s))
         age_s = now - worker.start.began_at
         if age_s >= SLOW_START_S and not worker.start.is_logged_as_slow:
@@ -538,7 +548,8 @@ class WorkerSupervisor:
         # A thread cannot be killed, and a second one would run the hooks concurrently on the same module globals.
         if worker.is_process and worker.start.waited_s > self._start_timeout_s:
             # The application may only be slow to start, so the next worker gets twice as long.
-            self._start_timeout_s = min(START_TIMEOUT_S[1], 2 * worker.start.waited_s)
+            _, longest_timeout_s = START_TIMEOUT_S
+            self._start_timeout_s = min(longest_timeout_s, 2 * worker.start.waited_s)
             self._abort_start(worker, f"it was still {worker.start.step} after {age_s:.0f} s", is_hung=True)
             if self._fork_server is not None and self._fork_server.has_pending_forks:
                 self._fork_server.process.kill("it did not respond")  # It has not even forked the worker.
@@ -556,9 +567,11 @@ class WorkerSupervisor:
         self._check_stuck(worker)
         if self._is_unresponsive(worker):
             self.kill(worker, f"it did not respond for {worker.heartbeat.silent_s:.0f} s")
-        elif worker.retired and not (worker.jobs or worker.stopping or worker.has_innocent_attempts):
-            # If an evacuation has taken innocent attempts from the worker, `Containment` kills it instead. An orderly
-            # stop would run their cleanup while other workers repeat them.
+            return
+        is_empty = not worker.jobs and not worker.stopping
+        # *Innocent* attempts are the culprit's neighbours that an evacuation has requeued. An orderly stop would run
+        # their cleanup while other workers repeat them, so `Containment` kills such a worker instead.
+        if worker.retired and is_empty and not worker.has_innocent_attempts:
             worker.stop(self._clock.now() + STOP_TIMEOUT_S)
 
     def _check_stuck(self, worker: Worker) -> None:
@@ -730,14 +743,14 @@ class WorkerSupervisor:
         """Count and log an exit as a failed start or as a crash.
 
         A worker that dies before it is ready has failed to start. One that dies later has crashed, and is replaced at
-        once. The exception is a worker that dies before its first attempt, if an earlier one has also failed to start
-        or died unused. The backoff's `delay_s` is above 0 in that case.
+        once. However, workers that keep dying before their first attempt count as failed starts, so that the restarts
+        slow down.
         """
         was_used = worker.assigned_count > 0
-        # Workers that keep dying before their first attempt count as failed starts, so that the restarts slow down.
-        if not worker.ready or (not was_used and self._backoff.delay_s):
+        follows_failure = self._backoff.delay_s > 0  # An earlier worker has failed to start, or has died unused.
+        if not worker.ready or (follows_failure and not was_used):
             self._on_start_failed(f"the worker process {description} during startup", isolated=worker.isolated)
-        elif not worker.kill_reason:  # `kill` has already counted and logged the others.
+        elif not worker.kill_reason:  # A worker that the peer has killed did not crash.
             self.restarts["crashed"] += 1
             stack = read_stack(worker, worker.state.crashed_thread())
             log.warning("worker_died", pid=worker.pid, reason=f"the worker process {description}", stack=stack)
@@ -753,7 +766,8 @@ class WorkerSupervisor:
         if isolated:
             self._isolated_start_problem = problem
         self._backoff.on_start_failed()
-        if is_hung or not self._is_start_failure_fatal:  # Otherwise, `start` raises the problem.
+        will_start_raise = self._is_start_failure_fatal and not is_hung
+        if not will_start_raise:
             self.restarts["start_failed"] += 1
             log.error("worker_start_failed", problem=problem, retry_in_s=self._backoff.delay_s)
         if not is_hung:  # A worker that seemed to hang may only have been slow, so `start` waits for the next one.

@@ -147,8 +147,8 @@ class NamespaceAffinity:
     def add(self, job: WorkerJob) -> None:
         """Record an attempt that the worker has received.
 
-        An async attempt reserves the worker for its namespace, if that is the only one so far. Once the worker has seen
-        a second namespace, `_namespace` is None and the worker is never reserved again.
+        `_namespace` is "" before the first attempt, then that attempt's namespace, and None once the worker has seen a
+        second namespace. An async attempt reserves the worker only while the worker has seen no other namespace.
         """
         if self._namespace in ("", job.attempt.namespace):
             self._namespace = job.attempt.namespace
@@ -339,7 +339,8 @@ class Worker(ABC):
         self.thread_jobs -= job.needs_thread
         self.core_jobs -= job.may_need_core
         self.async_workflows -= job.is_workflow and job.is_async
-        # If a prefetched attempt is waiting in the worker, the limit stays, and that attempt takes over the thread.
+        # `thread_limit` is the number of threads that the pool has granted to this worker. The freed thread returns to
+        # the pool, unless another attempt in the worker is waiting for a thread.
         self.thread_limit = min(self.thread_limit, self.thread_jobs)
         self.active_at = time.monotonic()
 
@@ -377,16 +378,16 @@ class Worker(ABC):
     def _queue_limits(self) -> None:
         """Put new thread limits at the front of the unsent messages, if the worker needs them.
 
-        A higher limit for synchronous attempts is always sent, and so is any change of the limit for steps. A lower
-        limit for attempts is sent only if the worker has prefetched ones, which it would otherwise start too early.
+        `limit` is the number of synchronous attempts that the worker may run at once. `step_limit` covers those and the
+        synchronous steps together. Every change is sent, except for a lower `limit` that would have no effect.
         """
         # A stopping synchronous handler or step keeps its thread, so the worker needs another one in its place.
         # Every workflow counts, because even an async one may be running a synchronous step.
-        occupied = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
-        limit = self.thread_limit + occupied
-        step_limit = self.step_limit + occupied
+        stopping_threads = sum([job.is_workflow or not job.is_async for job in self.stopping.values()])
+        limit = self.thread_limit + stopping_threads
+        step_limit = self.step_limit + stopping_threads
         sent = self._sent_limits
-        # A limit that is too high has no effect while the worker has no more attempts than it may run.
+        # A lower limit matters only if the worker holds more attempts than it may run, and would start them too early.
         must_lower = limit < sent.limit and self.thread_jobs > self.thread_limit
         if limit > sent.limit or must_lower or step_limit != sent.step_limit:
             self._sent_limits = SetThreadLimit(limit, step_limit)

@@ -90,7 +90,8 @@ class ActiveAttempts:
         handler has forked, it exits instead, so that only the worker sends an outcome.
         """
         self._peer.exit_if_in_forked_child()
-        # A stop signal may also have ended the handler's subprocess. Such a failure must not use up a retry.
+        # A stop signal such as SIGTERM may have reached both this process and a subprocess of the handler. The peer is
+        # told of the signal, so that a failure that the signal has caused does not use up a retry.
         message.signalled = self._is_signalled()
         active = self._by_slot.pop(message.slot)
         # A thread or asyncio task of the handler may keep the context. It no longer works for the attempt or its log.
@@ -110,7 +111,8 @@ class ActiveAttempts:
     def announce_interruption(self, active: ActiveAttempt) -> None:
         """Tell the peer, once, that an attempt is about to be interrupted or is stuck.
 
-        A worker with its own process then drains, which means that it starts no more attempts and is replaced.
+        Nothing is sent if the attempt has already finished. After the message, a worker with its own process drains: it
+        starts no more attempts and is replaced. A worker in the peer's process cannot be replaced, so it continues.
         """
         if not active.channel.is_interruption_announced and active in self:
             active.channel.is_interruption_announced = True
@@ -143,8 +145,8 @@ class ActiveAttempts:
         """
         channel = active.channel
         activity_id = self._state.enter(channel.slot, ActivityKind.BODY)
-        # `channel.thread` is set while a synchronous step runs. An interruption must then find the step's greenlet and
-        # not the function's. `NO_SLOT` means that the attempt has ended.
+        # Under gevent, an interruption finds the running code through `channel.greenlet`. That attribute is left alone
+        # while a synchronous step owns it (`thread` is set), and after the attempt has ended (`NO_SLOT`).
         if self._gevent is not None and channel.thread is None and channel.slot != NO_SLOT:
             channel.greenlet = self._gevent.getcurrent()
         return activity_id

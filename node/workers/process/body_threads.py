@@ -65,7 +65,8 @@ class BodyThreads:
         with self._lock:
             self._queue.append(turn)
             if self._latest_turn is None:
-                # `_take_next` ends a turn without waking the standby, which may therefore still be watching that turn.
+                # The new turn need not wait for an earlier turn. The standby thread may still be waiting for one,
+                # because `_take_next` does not wake it when a turn ends.
                 self._standby.notify()
         self.ensure_standby()
 
@@ -125,8 +126,9 @@ class BodyThreads:
     def _await_turn(self) -> TurnFunction | None:
         """Wait as an idle thread until there is a turn for it. Return None if the thread should exit.
 
-        The caller has already been added to `_idle_count`, and this method removes it. The thread becomes the standby
-        if turns are queued and there is none. It exits if too many threads are idle, or after `IDLE_TIMEOUT_S`.
+        If turns are queued, one idle thread becomes the *standby*, which waits in `_stand_by` until the next turn may
+        start. Any other thread exits if too many are idle, or if it is still not needed after `IDLE_TIMEOUT_S`.
+        `_idle_count` already includes the calling thread, and this method subtracts it.
         """
         with self._lock:
             try:
@@ -143,8 +145,9 @@ class BodyThreads:
                 self._idle_count -= 1
 
     def _stand_by(self) -> bool:
-        """Wait until the latest turn has blocked or is overdue. Return False if the queue has been emptied instead.
+        """Wait until the next queued turn may start. Return False if other threads have emptied the queue instead.
 
+        The next turn may start when the latest turn has ended or blocked, which clears `_latest_turn`, or is overdue.
         The time that a turn gets grows with the square of the number of running turns. Hundreds of long replays would
         otherwise get a thread each, and the worker's heartbeat would wait behind all of them for the GIL.
         """
@@ -159,28 +162,30 @@ class BodyThreads:
         return bool(self._queue)
 
     def _watch_running(self, latest: _StartedTurn, timeout_s: float) -> None:
-        """Wait as the standby for up to `timeout_s`, and detect the turns that have blocked without `hand_over`.
+        """Wait for up to `timeout_s`, and detect the turns that have blocked without announcing it.
 
         A turn whose thread has used no CPU time during the wait is in a blocking call, such as `time.sleep`, and is
         removed from `_running`. If that is the latest turn, the next one may start. The measurement is discarded if the
         wait was shorter than `PATIENCE_S`, or if `latest` is no longer the latest turn.
         """
         cpu_before_s = self._read_cpu_times()
-        measured_at = time.monotonic() + PATIENCE_S
+        full_wait_ends_at = time.monotonic() + PATIENCE_S
         self._standby.wait(timeout_s)
-        if self._latest_turn != latest or time.monotonic() < measured_at:
+        if self._latest_turn != latest or time.monotonic() < full_wait_ends_at:
             return
-        self._running -= {
-            thread for thread, cpu_s in self._read_cpu_times().items() if cpu_s == cpu_before_s.get(thread)
-        }
+        cpu_after_s = self._read_cpu_times()
+        blocked_threads = {thread for thread, cpu_s in cpu_after_s.items() if cpu_s == cpu_before_s.get(thread)}
+        self._running -= blocked_threads
         if latest.thread not in self._running:
             self._latest_turn = None
 
     def _read_cpu_times(self) -> dict[int, float]:
-        """Return the CPU time of each running turn's thread. Without such clocks, return that of the process."""
+        """Return a CPU clock reading for each thread that runs a turn. Two equal readings mean that it has blocked."""
         if not self._has_thread_clocks:
-            # The time is rounded, so that the little that other threads use does not look like progress.
-            return dict.fromkeys(self._running, time.process_time() // (PATIENCE_S / 2))
+            # All threads get the reading of the whole process. It counts coarse ticks, so that a little CPU time in an
+            # unrelated thread does not look like the progress of a turn.
+            tick_s = PATIENCE_S / 2
+            return dict.fromkeys(self._running, time.process_time() // tick_s)
         return {thread: time.clock_gettime(time.pthread_getcpuclockid(thread)) for thread in self._running}
 
     def _begin_turn(self) -> TurnFunction:

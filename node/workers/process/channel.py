@@ -157,7 +157,8 @@ class AttemptChannel:
     async def adopt(self, awaitable: Awaitable[Any]) -> Any:
         """Await the coroutine that a synchronous handler has returned, as a part of that handler.
 
-        Through `task`, the coroutine's output reaches the attempt's log, and a stop request finds where it is waiting.
+        Meanwhile, `self.task` names the current asyncio task as the handler's own. The coroutine's output therefore
+        reaches the attempt's log, and a request to stop the attempt can find where the coroutine is waiting.
         """
         self.task = asyncio.current_task()
         try:
@@ -202,6 +203,7 @@ class AttemptChannel:
             return  # A child would repeat the parent's line numbers, and could inherit the writer's lock.
         if self._writer is None and self._settings.task_log_directory:
             # Two threads of a handler may log their first line at once, and must then use the same writer.
+            # `setdefault` assigns `self._writer` atomically, and only if the other thread has not assigned it yet.
             vars(self).setdefault("_writer", self._create_writer())
         if self._writer is not None:
             self._writer.write(at_ms, level, source, text)

@@ -90,8 +90,9 @@ class PeerConnection:
         self._frames.append(GREETING_PREFIX + BUILD.encode() + b"\n")
         self._flush()
         reader = FrameReader(msgspec.msgpack.Decoder(InitWorker))
-        while not (messages := reader.feed(self._read())):
-            continue
+        messages: list[InitWorker] = []
+        while not messages:
+            messages = reader.feed(self._read())
         return messages[0]
 
     def report_step(self, step: str) -> None:

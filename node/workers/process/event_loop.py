@@ -162,7 +162,7 @@ class HandlerLoop:
         return future.result()
 
     def ensure_thread(self) -> bool:
-        """Start the thread that the host has refused earlier, if any. Return False if it refuses again."""
+        """Try again to start the loop's thread if the OS has refused it. Return False if the loop still needs one."""
         with self._lock:
             if self._loop is None or self._is_closed:
                 return True
@@ -182,7 +182,7 @@ class HandlerLoop:
         loop.stop()
 
     def _ensure_started(self) -> asyncio.AbstractEventLoop:
-        """Create the loop and its thread. If the host refuses the thread, callbacks wait for `ensure_thread`."""
+        """Create the loop and its thread. If the OS refuses the thread, callbacks wait for `ensure_thread`."""
         if self._loop is None:
             # A loop keeps the context variables of its creator, which may be a workflow.
             self._loop = contextvars.Context().run(self._create_loop)

@@ -53,14 +53,15 @@ def serve_forks(peer: socket.socket) -> tuple[int, int]:
                 except OSError as error:
                     _send(peer, ForkFailed(str(error)))
                 else:
-                    if child == 0:
+                    if child == 0:  # This process is the new worker.
                         return descriptors[0], descriptors[1]
                     _send(peer, WorkerForked(child))
-                for descriptor in descriptors:
+                for descriptor in descriptors:  # Only the worker needs them.
                     os.close(descriptor)
-            case CollectWorker(pid):
-                has_exited, status = os.waitpid(pid, os.WNOHANG)
-                _send(peer, WorkerCollected(pid, os.waitstatus_to_exitcode(status) if has_exited else None))
+            case CollectWorker(pid):  # The peer asks for the exit code, which only the parent process can read.
+                exited_pid, status = os.waitpid(pid, os.WNOHANG)
+                exit_code = os.waitstatus_to_exitcode(status) if exited_pid else None
+                _send(peer, WorkerCollected(pid, exit_code))
             case StopWorker():
                 break
     raise SystemExit

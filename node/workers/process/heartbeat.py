@@ -33,7 +33,9 @@ class Heartbeat:
         self._state.beat_from_thread()
         if not through_loop:
             self._state.beat()
-        elif self._pending_since == math.inf:
+            return
+        has_pending_callback = self._pending_since < math.inf
+        if not has_pending_callback:
             self._pending_since = time.monotonic()
             self._loop.call_soon(self._beat_on_loop)
 

@@ -60,10 +60,12 @@ class ImportLog:
         """Append the paths that the log lacks, with the symbolic links in their directories resolved."""
         with contextlib.suppress(OSError):
             entries = {os.path.join(os.path.realpath(head), tail) for head, tail in map(os.path.split, paths)}
-            if new := entries - self._recorded:
-                self._recorded |= new
-                with self.path.open("ab", buffering=0) as file:
-                    file.write(os.fsencode("".join([f"{entry}\n" for entry in new])))
+            new_entries = entries - self._recorded
+            if not new_entries:
+                return
+            self._recorded |= new_entries
+            with self.path.open("ab", buffering=0) as file:
+                file.write(os.fsencode("".join([f"{entry}\n" for entry in new_entries])))
 
     def _read(self) -> set[str]:
         try:

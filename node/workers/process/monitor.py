@@ -89,7 +89,8 @@ class Monitor:
             self._retry_refused_threads()
             self.workflows.check(is_idle=self._is_idle and self._has_no_arrivals)  # An attempt may have just arrived.
             self._check_loop()
-            # Only async attempts depend on the loop. One that waits for a large value must not look like a stall.
+            # The heartbeat passes through the event loop, so that the peer notices if async attempts are blocked. It
+            # bypasses a loop that only waits for a large value from the peer, because that is not a stall.
             is_transferring = self.loop.thread in self.peer.threads_awaiting_peer
             self.heartbeat.beat(through_loop=self.attempts.async_count > 0 and not is_transferring)
             self._sleep(lease_remaining_s)
@@ -131,7 +132,7 @@ class Monitor:
             self.stopper.give_up_stuck_steps()
 
     def _retry_refused_threads(self) -> None:
-        """Start the threads that the host has refused. If it still refuses, free those of the cached workflows."""
+        """Start the threads that the OS has refused earlier. If it still refuses, free those of cached workflows."""
         has_threads = [self.loop.ensure_thread(), self.threads.ensure_thread(), self.workflows.threads.ensure_standby()]
         if not all(has_threads):
             self.workflows.on_thread_refused()
@@ -156,7 +157,7 @@ class Monitor:
     def _sleep(self, lease_remaining_s: float) -> None:
         """Wait until the next round is due, the lease expires or the monitor is woken."""
         interval_s = self._choose_interval_s()
-        # If the next tick comes much later than this interval, the clock counts the delay as a pause of the host.
+        # If the next tick comes much later than this interval, the clock counts the delay as a pause of the machine.
         self.clock.tick(interval_s)
         if not self._is_stopped:
             self.wake.wait(lease_remaining_s if 0 < lease_remaining_s < interval_s else interval_s)
@@ -167,11 +168,13 @@ class Monitor:
         The monitor is idle if the worker has no attempt, and none has arrived since the previous call. It polls quickly
         while a handler is still to be interrupted, or a step is nearly due or stopping.
         """
-        # `_is_idle` is set before the attempts are read, so a new attempt either wakes the monitor or is seen here.
+        # `on_attempt_added` wakes the monitor only if `_is_idle` is true. The flag is therefore set first and corrected
+        # below, so that an attempt that arrives meanwhile either wakes the monitor or is found in `attempts`.
         self._is_idle = self._has_no_arrivals
-        self._has_no_arrivals = True
+        self._has_no_arrivals = True  # `on_attempt_added` clears this if an attempt arrives before the next call.
         if self.attempts or self.stopper.has_attempts_to_interrupt:
             self._is_idle = False
         if self._is_idle:
             return IDLE_HEARTBEAT_S
-        return STOP_POLL_S if self.stopper.has_attempts_to_interrupt or self.steps.is_urgent else HEARTBEAT_S
+        is_urgent = self.stopper.has_attempts_to_interrupt or self.steps.is_urgent
+        return STOP_POLL_S if is_urgent else HEARTBEAT_S

@@ -275,7 +275,7 @@ class AttemptRunner:
         variables = contextvars.Context()
         variables.run(set_current, context)
         job = partial(variables.run, log_failure, context, failure.error)
-        # The application's log handlers may block, so the job gets a thread. If the host refuses one, it uses the pool.
+        # The application's log handlers may block, so the job gets a thread. If the OS refuses one, it uses the pool.
         if start_worker_thread(job, "quorate-failure") is None:
             self._threads.put(job, priority=0, is_extra=True)
 
@@ -384,9 +384,9 @@ class AttemptRunner:
         outcome = await invoke_async_handler(handler, context)
         # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
         while context.cancelled.reason and self._loop.executor.has_calls(context):
-            # The monitor interrupts an attempt only while `is_interrupted` is false. Cancelling the asyncio task has
-            # set the flag without reaching the thread, so it is cleared here. Once the monitor has announced that it
-            # interrupts the thread, the flag is left alone, so that the thread gets only one exception.
+            # Clear `is_interrupted`, so that the monitor interrupts that thread. Cancelling the asyncio task has set
+            # the flag, although the thread got no exception. After the monitor has announced its interruption, `&=`
+            # leaves the flag unchanged, so that the thread gets only one exception.
             context.notifier.is_interrupted &= channel.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)
@@ -434,7 +434,7 @@ async def _prefetch(context: Context, channel: AttemptChannel) -> None:
     wanted = [blob for stored in values for blob in find_blobs(stored)]
     if not wanted:
         return
-    # The attempt must report an outcome even if it is cancelled, or if the host refuses a thread.
+    # The attempt must report an outcome even if it is cancelled, or if the OS refuses a thread.
     with contextlib.suppress(asyncio.CancelledError, RuntimeError):
         fetching = context.open_values().prefetch(wanted, channel.call_async)
         context.unreadable_blobs = await await_until_stopped(fetching, context)

@@ -126,29 +126,34 @@ class StepWatch:
         """Time out a step that is due, stop one that was asked to, and update `is_urgent` and `has_stuck_step`."""
         step = watched.step
         if now >= watched.due_at and step in self._steps:  # Its own thread may have ended it during this check.
-            watched.due_at = math.inf
+            watched.due_at = math.inf  # A step times out only once.
             step.time_out(self._format_stack(watched))
         if step.context.cancelled.reason:
             self._stop(watched, now)
+        # `stopped_at` is infinite until the step is asked to stop.
         is_stopping = watched.stopped_at <= now < watched.stopped_at + CLEANUP_S
-        self.is_urgent |= is_stopping or watched.due_at - now < DUE_SOON_S
+        is_due_soon = watched.due_at - now < DUE_SOON_S
+        self.is_urgent |= is_stopping or is_due_soon
         self.has_stuck_step |= step.is_stuck
 
     def _discount_blocked_loop(self, steps: list[_Watched], now: float) -> None:
         """Postpone the timeouts of the steps that have waited for the event loop since the previous check.
 
-        A check passes a callback to the loop. If that has not run by the next check, the loop is blocked.
+        While a step needs the loop, a check passes a callback, the *probe*, to the loop. If the probe has not run by
+        the next check, the loop is blocked.
         """
         elapsed_s = now - self._checked_at
         self._checked_at = now
         waiting = [watched for watched in steps if watched.needs_loop]
         self._is_loop_blocked = self._is_probe_pending
-        if waiting and self._is_loop_blocked:
+        if not waiting:
+            return
+        if self._is_loop_blocked:
             culprit = find_loop_owner(self._loop.thread)
             for watched in waiting:
                 if watched.step.context is not culprit:  # The step that blocks the loop must still time out.
                     watched.due_at += elapsed_s
-        elif waiting:
+        else:
             self._is_probe_pending = True
             self._loop.call_soon(self._end_probe)
 
@@ -159,7 +164,8 @@ class StepWatch:
         """Return the stack of a step in its own thread, or else in another thread or in a child task."""
         step = watched.step
         channel = watched.active.channel
-        frames_by_thread = find_threads(step.context, None if step.is_async else channel.greenlet)
+        greenlet = None if step.is_async else channel.greenlet  # Under gevent, a synchronous step runs in a greenlet.
+        frames_by_thread = find_threads(step.context, greenlet)
         own_thread = self._loop.thread if step.is_async else channel.thread
         frames = frames_by_thread.get(own_thread or 0) or next(iter(frames_by_thread.values()), [])
         frames = frames or find_child_frames(step.context, self._loop.thread)
@@ -174,12 +180,12 @@ class StepWatch:
         interrupt handlers, the method only checks whether the step is stuck.
         """
         context = watched.step.context
-        watched.stopped_at = min(watched.stopped_at, now)
+        watched.stopped_at = min(watched.stopped_at, now)  # This keeps the time of the first call.
         if now - watched.stopped_at < grace_s(context):
             return
         if watched.outcome is not None and not watched.is_interruption_announced:
             # The step's function has ended, but one of its threads has not. Cancelling the step's asyncio task has set
-            # this flag without reaching that thread, which must still be interrupted.
+            # `is_interrupted`, although that thread got no exception. Clear the flag, so that it gets one below.
             context.notifier.is_interrupted = False
         if self._mode.may_interrupt and not context.notifier.is_interrupted:
             self._interrupt(watched)

@@ -94,7 +94,9 @@ class AttemptStopper:
         frames = self._find_frames(active.context, active.channel)
         if (workflow := active.channel.workflow) is not None:
             for step in workflow.execution.list_steps():
-                frames = frames or self._find_frames(step.context, active.channel)
+                if frames:
+                    break
+                frames = self._find_frames(step.context, active.channel)
         return frames
 
     def _find_frames(self, context: Context, channel: AttemptChannel) -> list[FrameType]:
@@ -110,13 +112,15 @@ class AttemptStopper:
     def interrupt_overdue(self) -> None:
         """Try to interrupt each handler that has had its time to stop by itself. A try may miss, so this is polled.
 
-        An attempt leaves `_to_interrupt` when it has finished, or when `Interrupted` has been announced and raised.
+        An attempt leaves `_to_interrupt` when it has finished, or when `Interrupted` has been raised in its thread.
+        `is_interrupted` alone does not prove that, because cancelling an asyncio task also sets the flag. Unlike
+        that cancellation, `Interrupted` is first announced to the peer.
         """
         now = self.clock.now()
         for slot, active in list(self._to_interrupt.items()):
             notifier = active.context.notifier
-            # `is_interrupted` alone may mean that only the asyncio task was cancelled, and a thread is still running.
-            if active not in self.attempts or (active.channel.is_interruption_announced and notifier.is_interrupted):
+            has_finished = active not in self.attempts
+            if has_finished or (active.channel.is_interruption_announced and notifier.is_interrupted):
                 if self._to_interrupt.get(slot) is active:  # Another thread may have stopped the slot's next attempt.
                     del self._to_interrupt[slot]
             elif now - active.channel.stopped_at >= grace_s(active.context) and not notifier.is_interrupted:
@@ -138,9 +142,11 @@ class AttemptStopper:
         The signal does not say whom it is for, so each pending interruption is tried. `raise_in` does nothing unless
         `frame` is in the code of that interruption's own handler or step.
         """
+        if self.peer.is_in_forked_child:
+            return  # A handler has forked this process, and the attempts belong to the worker.
         for active in self.attempts.snapshot():
             for interruption in (active.channel.interruption, *active.channel.step_interruptions.copy().values()):
-                if interruption is not None and not self.peer.is_in_forked_child:
+                if interruption is not None:
                     interruption.raise_in(frame)
 
 

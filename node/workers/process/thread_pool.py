@@ -110,9 +110,11 @@ class ThreadPool:
         may_start_extra = bool(self._extra_queue) and extra < self._extra_limit
         if not may_start_extra:
             return self._queue if may_start_ordinary else None
-        # If both kinds have as many running jobs, they alternate.
-        is_ordinary_next = ordinary < extra or (ordinary == extra and self._last_served is self._extra_queue)
-        return self._queue if may_start_ordinary and is_ordinary_next else self._extra_queue
+        if not may_start_ordinary:
+            return self._extra_queue
+        if ordinary == extra:  # The two kinds alternate.
+            return self._queue if self._last_served is self._extra_queue else self._extra_queue
+        return self._queue if ordinary < extra else self._extra_queue
 
     def _run_next(self, queue: LocalQueue[Job]) -> None:
         """Run the first job of a queue. The caller holds the lock, which is released while the job runs."""
@@ -133,7 +135,7 @@ class ThreadPool:
         `wake` is the calling thread's own lock, which serves as a signal: it is normally held, and `_wake_one` or
         `close` releases it to wake the thread. The pool's lock is held again when this method returns.
         """
-        timeout_s = IDLE_TIMEOUT_S if self._threads > self._min_threads else -1
+        timeout_s = IDLE_TIMEOUT_S if self._threads > self._min_threads else -1  # -1 means no timeout.
         self._idle.append(wake)
         self._lock.release()
         try:
@@ -154,5 +156,5 @@ class ThreadPool:
             self._is_wakeup_pending = True
             self._idle.pop().release()
         elif self._start_threads:
-            # At the host's limit on threads, the job waits for `ensure_thread`, or the peer takes it back.
+            # If the OS refuses the thread, the job waits for `ensure_thread`, or the peer takes it back.
             self._is_wakeup_pending = start_worker_thread(self.serve, f"quorate-worker-{self._threads + 1}") is not None

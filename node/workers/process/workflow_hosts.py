@@ -107,9 +107,11 @@ class WorkflowHosts:
     def take(self, attempt: Attempt, handler: Handler | None) -> "WorkflowHost | None":
         """Return the parked workflow that an attempt continues. Evict one that the attempt must not continue."""
         host = self.parked.pop(attempt.task, None)
+        if host is None:
+            return None
         # `resumed_fence` identifies the attempt that this one continues. The parked function is stale if a different
         # attempt has parked it, or if the new attempt is for a different handler.
-        if host is None or (host.fence == attempt.resumed_fence and host.handler is handler):
+        if host.fence == attempt.resumed_fence and host.handler is handler:
             return host
         host.evict()
         return None
@@ -152,7 +154,8 @@ class WorkflowHosts:
         During that time, idle threads exit, and no function is parked if it would keep a thread. The peer evicts such
         functions that are already parked, when it receives the monitor's `ThreadRefused`.
         """
-        if self._thread_refused_at is None and self.parked:
+        is_new_shortage = self._thread_refused_at is None
+        if is_new_shortage and self.parked:
             log.warning("The host has reached its limit on threads, so synchronous workflows leave the cache")
         self._thread_refused_at = time.monotonic()
         self.threads.limit_idle(0)
@@ -437,7 +440,7 @@ class WorkflowHost:
     def finish(self, outcome: AttemptOutcome) -> None:
         """Send the outcome of the current attempt, and park the function if the next attempt may continue it."""
         task = self._active.context.task
-        if self._timer_at < math.inf:  # The timer would keep the workflow in memory.
+        if self._timer_at < math.inf:  # Cancel the pending timer, which would keep the workflow in memory.
             self._timer_at = math.inf
             self._loop.call_soon(partial(self._set_timer, None))
         report = WorkflowReport(self._was_cached, replay_ms=None if self._was_cached else self.execution.replay_ms)

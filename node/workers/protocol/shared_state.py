@@ -227,12 +227,13 @@ class SharedState:
 
     def dumped_frames(self, thread: int) -> list[str]:
         """Return the application's frames in the latest dump of a thread, outermost first and as in a traceback."""
-        # A stack begins with "Thread 0x..." or "Current thread 0x...", and "hread" matches both. Indented frames
-        # follow, innermost first. They belong to the handler until the frame from which the worker has called it.
+        # In a `faulthandler` dump, a stack begins with "Thread 0x..." or "Current thread 0x...", and "hread" matches
+        # both. Indented frames follow, innermost first.
         stacks = re.findall(rf"hread 0x0*{thread:x} .*\n((?:  .*\n)*)", self._read_dump())
         frames = stacks[-1].splitlines(keepends=True) if stacks else []
-        inside = takewhile(lambda frame: not frame.endswith(_OUTERMOST_FRAMES), frames)
-        shown = [frame for frame in inside if not any(directory in frame for directory in RUNTIME_DIRECTORIES)]
+        # The frames belong to the handler, up to the one from which the worker has called it.
+        in_handler = takewhile(lambda frame: not frame.endswith(_OUTERMOST_FRAMES), frames)
+        shown = [frame for frame in in_handler if not any(directory in frame for directory in RUNTIME_DIRECTORIES)]
         return [frame.replace(" in ", ", in ") for frame in reversed(shown)]  # A dump lacks a traceback's comma.
 
     def crashed_thread(self) -> int | None:

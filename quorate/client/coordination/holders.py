@@ -55,7 +55,7 @@ async def watch_holders(
         holders = tuple(locks_api.GET.decode(response.body).holders)
         if previous is None or _summarize(holders) != _summarize(previous):
             yield select(holders)
-        # The stream continues after the last event of the log entry that the response reflects.
+        # An event's ID is "<log index>.<position>". Skip all events up to the log index that the response reflects.
         after = f"{response.headers['Quorate-Index']}.{LAST_EVENT_OF_ENTRY}"
         async with contextlib.aclosing(transport.events(after, filters)) as events:
             async for event in events:
@@ -64,10 +64,9 @@ async def watch_holders(
                 if event.kind != "lock":
                     continue
                 change = events_api.STREAM.decode_as(msgspec.json.encode(event.data), LockEventInfo)
-                # A newer peer may report a kind of change that this client does not know. An event with a fence of 0
-                # concerns a waiter, so it cannot have changed the holders.
-                if change.fence and change.kind not in _KNOWN_CHANGES:
-                    break  # Only the current state shows what this event has done to the holder.
+                concerns_holder = bool(change.fence)  # A waiter has no fencing token.
+                if concerns_holder and change.kind not in _KNOWN_CHANGES:
+                    break  # A newer peer has reported an unknown kind of change, so read the current state again.
                 previous = holders
                 holders = _apply_event(change, holders)
                 if holders != previous:

@@ -70,14 +70,14 @@ def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **argumen
 def decode_bulk_line(line: bytes) -> BulkResultInfo | BulkSummaryInfo | None:
     """Decode the result for one task, or the final summary. Return None for a kind of line that a newer peer added.
 
-    A task's result has the key "id", and the last line has the key "summary". Results are tried first, because nearly
-    all lines are results. `is_unknown_line` returns True only for a nonempty JSON object that lacks the given key.
+    A task's result has the key "id", and the summary has the key "summary". Nearly all lines are results.
     """
     try:
         return bulk_api.APPLY.decode(line)
     except QuorateError:
-        if not is_unknown_line(line, "id"):  # The line is an invalid result, or is no JSON object with fields.
+        is_object_without_id = is_unknown_line(line, "id")
+        if not is_object_without_id:  # The line is an invalid result, or is malformed.
             raise
-    if is_unknown_line(line, "summary"):
+    if is_unknown_line(line, "summary"):  # The line has neither key.
         return None
     return bulk_api.APPLY.decode_as(line, BulkTrailerInfo).summary

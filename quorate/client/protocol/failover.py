@@ -40,6 +40,8 @@ MAX_BATCH_S = 10.0
 MAX_FAILED_TRANSFERS = 5
 INITIAL_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
+MAX_DOUBLINGS = 16
+"""The maximum number of times that a pause or a timeout doubles, which keeps the calculation from overflowing."""
 DIRECT_RETRY_S = 5.0
 """Seconds for which a request stays with its shard while a peer of that shard responds, as during an election.
 
@@ -73,15 +75,15 @@ def is_outage(error: QuorateError) -> bool:
     A proxy that is restarting, or has lost its route to the peers, may answer with any status or with a web page. Only
     a rejection of the request's credentials or size is permanent, because the client would send the same again.
     """
-    if not isinstance(error, RequestRejectedError):
-        # `InvalidResponseError` is a `ConnectError`, but not an outage: the peer would send the same undecodable
-        # response again. Its subclass for a proxy's web page does count as an outage.
-        is_undecodable = isinstance(error, InvalidResponseError) and not isinstance(error, _ProxyPageError)
-        return isinstance(error, ConnectError | OutcomeUnknownError) and not is_undecodable
-    if not is_from_peer(error):
+    if isinstance(error, RequestRejectedError):
+        if is_from_peer(error):
+            is_unavailable = error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
+            return is_unavailable or error.kind == WRONG_CLUSTER
         return error.status not in PERMANENT_PROXY_STATUSES
-    is_unavailable = error.status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.SERVICE_UNAVAILABLE)
-    return is_unavailable or error.kind == WRONG_CLUSTER
+    if isinstance(error, InvalidResponseError):
+        # A proxy's web page indicates an outage. A peer's undecodable response does not, because it would be repeated.
+        return isinstance(error, _ProxyPageError)
+    return isinstance(error, ConnectError | OutcomeUnknownError)
 
 
 def is_from_peer(error: RequestRejectedError) -> bool:
@@ -235,7 +237,7 @@ class Failover:
         additional time, both for its upload and for the cluster to process it.
         """
         # A short `peer_timeout_s` doubles with each failure of the endpoint, because the whole cluster may be slow.
-        doublings = min(self._failures.get(endpoint, 0), 16)
+        doublings = min(self._failures.get(endpoint, 0), MAX_DOUBLINGS)
         timeout_s: float = min(PEER_TIMEOUT_S, (self.request.peer_timeout_s or PEER_TIMEOUT_S) * 2**doublings)
         # Large values (`transfer_bytes`) do not count here, because `HttpTransport._send_to` adds time for them.
         size_bytes = max(0, len(self.request.body) - self.request.transfer_bytes)
@@ -272,7 +274,7 @@ class Failover:
             advice = CONFIGURATION_ADVICE if known == DEFAULT_ENDPOINTS else ""
             detail = reason if len(known) == 1 else f"{endpoint}: {reason}"
             self._last_error = ConnectError(f"cannot connect to {', '.join(known)} ({detail}){advice}")
-        self._back_off(endpoint, now, 0.0)
+        self._back_off(endpoint, now, retry_after_s=0.0)
 
     def on_no_response(self, endpoint: str, reason: str, now: float) -> None:
         """Record that the request was sent, but the connection broke or timed out.
@@ -288,7 +290,7 @@ class Failover:
         # Do not overwrite another peer's error response, which is more informative than a timeout.
         elif self._last_error is None or isinstance(self._last_error, ConnectError):
             self._last_error = ConnectError(f"no response from {endpoint}: {reason}")
-        self._back_off(endpoint, now, 0.0)
+        self._back_off(endpoint, now, retry_after_s=0.0)
 
     def on_response(self, endpoint: str, response: ClientResponse, now: float) -> bool:
         """Record a peer's response, and return True if the request succeeded or False if it should be retried.
@@ -306,6 +308,7 @@ class Failover:
         # The request may have been applied. A proxy may have forwarded it before it reported a server error.
         if response.status in UNKNOWN_STATUSES or (response.status >= 500 and not is_peer_error):
             self.on_no_response(endpoint, response.to_error().detail, now)
+            # That call has set a backoff for the endpoint, which a `Retry-After` header may extend.
             self._retry_at[endpoint] = max(self._retry_at[endpoint], now + response.retry_after_s)
             return False
         if response.status in TRANSIENT_STATUSES or response.to_error().kind == WRONG_CLUSTER:
@@ -367,12 +370,13 @@ class Failover:
         never shorter than `retry_after_s`, the value of the peer's `Retry-After` header.
         """
         self.pool.mark_failed(endpoint)
-        failures = self._failures[endpoint] = self._failures.get(endpoint, 0) + 1
-        pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(failures - 1, 16))
-        jitter = self.jitter()
+        earlier_failures = self._failures.get(endpoint, 0)
+        self._failures[endpoint] = earlier_failures + 1
+        pause_s = min(MAX_BACKOFF_S, INITIAL_BACKOFF_S * 2 ** min(earlier_failures, MAX_DOUBLINGS))
+        jitter = self.jitter()  # A random number between 0 and 1.
         # Clients that were rejected together must not all return at the same moment.
-        retry_after_s += jitter * min(retry_after_s / 2, MAX_BACKOFF_S)
-        self._retry_at[endpoint] = now + max(retry_after_s, pause_s * (1 + jitter) / 2)
+        spread_s = jitter * min(retry_after_s / 2, MAX_BACKOFF_S)
+        self._retry_at[endpoint] = now + max(retry_after_s + spread_s, pause_s * (1 + jitter) / 2)
 
     def _final_error(self) -> QuorateError:
         """Return the error for a request whose time has run out."""

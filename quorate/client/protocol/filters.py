@@ -95,8 +95,14 @@ def build_query(filters: Any) -> dict[str, str]:
     """Convert filters to query parameters, omitting empty ones."""
     present = {name: value for name, value in filters.items() if value}
     labels = present.pop("labels", {})
-    query = {name: value.isoformat() if isinstance(value, datetime) else str(value) for name, value in present.items()}
-    query |= {name: "true" for name, value in present.items() if value is True}
+    query: dict[str, str] = {}
+    for name, value in present.items():
+        if value is True:
+            query[name] = "true"
+        elif isinstance(value, datetime):
+            query[name] = value.isoformat()
+        else:
+            query[name] = str(value)
     if labels:
         query["label"] = ",".join(f"{name}={value}" for name, value in labels.items())
     return query

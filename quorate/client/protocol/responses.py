@@ -90,6 +90,6 @@ def line_error(line: RejectedLineInfo, position: int | None) -> RequestRejectedE
     `position` is the task's index in the caller's input, or None if the caller submitted only this task.
     """
     prefix = "" if position is None else f"tasks[{position}]"
-    field = ".".join(filter(None, [prefix, line.field]))
+    field = ".".join(part for part in (prefix, line.field) if part)  # For example, "tasks[3].queue".
     problem = {"status": line.status, "type": line.kind, "title": line.title, "detail": line.detail, "field": field}
     return make_rejection_error(line.status, problem | {"outcome": line.outcome})

@@ -105,8 +105,9 @@ def find_default_endpoints(environment: Mapping[str, str]) -> tuple[str | tuple[
     """Return the endpoints of a client that was given none, and the path of their CA certificate if it is known."""
     if endpoints := environment.get("QUORATE_ENDPOINTS"):
         return endpoints, ""
-    for peer in EMBEDDED_PEERS[-1:]:  # The newest peer of this process, if there is one.
-        return peer.endpoints, peer.ca or ""
+    if embedded_peers := EMBEDDED_PEERS.copy():  # Another thread may remove a peer in the meantime.
+        newest = embedded_peers[-1]
+        return newest.endpoints, newest.ca or ""
     if data := environment.get("QUORATE_DATA"):
         return (unix.locate_peer(data),), ""
     return DEFAULT_ENDPOINTS, ""
@@ -128,13 +129,13 @@ def parse_endpoint(name: str, scheme: str) -> str:
     if name.startswith((unix.SCHEME, "/")):
         return _parse_socket(name)
     url = name if "://" in name else f"{scheme}://{name}"
-    with suppress(ValueError):
+    with suppress(ValueError):  # A malformed URL gets the error below.
         parts = urlsplit(url)
         _ = parts.port  # An invalid port raises an error.
         has_extras = "@" in parts.netloc or parts.query or parts.fragment or len(url.split()) > 1
         if parts.scheme in ("http", "https") and parts.hostname and not has_extras:
             return f"{parts.scheme}://{parts.netloc}{quote(parts.path.rstrip('/'), safe='/%:@+=~')}"
-    # The user information and the query may contain a token, which must not appear in the error.
+    # The error must not reveal a token, so `user:secret@host?token=secret` is shown as `***@host?***`.
     shown = re.sub(r"(://|^)[^/]*@", r"\1***@", name)
     shown = re.sub(r"(?<=[?#]).*", "***", shown, flags=re.DOTALL)
     raise ValueError(f"endpoints: got {shown!r}, expected host:port or a URL such as http://127.0.0.1:8101")

@@ -38,7 +38,8 @@ class EventReader:
 
         Raise `ValueError` if an event exceeds `MAX_EVENT_BYTES`.
         """
-        *blocks, self._buffer = (self._buffer + chunk).replace(b"\r\n", b"\n").split(b"\n\n")
+        blocks = (self._buffer + chunk).replace(b"\r\n", b"\n").split(b"\n\n")  # A blank line ends each event.
+        self._buffer = blocks.pop()  # The last block is incomplete, and waits for the next chunk.
         if len(self._buffer) > MAX_EVENT_BYTES:
             raise ValueError(f"an event received from the server exceeds the size limit of {MAX_EVENT_BYTES} bytes")
         return [event for block in blocks if (event := self._parse_event(block)) is not None]

@@ -183,6 +183,8 @@ def build_task_request(
 ) -> dict[str, Any]:
     """Build a task request in which `options` override the handler's defaults.
 
+    `handler` is a complete task request, the name of a handler, or a function decorated with `@quorate.task`.
+
     Raises:
         TypeError: `handler` is not a handler, or the arguments do not match its signature.
     """
@@ -190,12 +192,12 @@ def build_task_request(
         if args or kwargs:
             raise TypeError(f"{handler.get('handler')}: a task request already has its arguments; pass no others")
         return {**handler, **options}
-    if not isinstance(handler, str):
-        if not hasattr(handler, "request"):
-            expected = "a function decorated with @quorate.task or a handler name"
-            raise TypeError(f"got {handler!r:.100}, expected {expected}{describe_wrapper(handler)}")
-        return {**handler.request(*args, **kwargs), **options}
-    return {"handler": handler, "args": encode_untyped_arguments(join_arguments(args, kwargs)), **options}
+    if isinstance(handler, str):
+        return {"handler": handler, "args": encode_untyped_arguments(join_arguments(args, kwargs)), **options}
+    if not hasattr(handler, "request"):
+        expected = "a function decorated with @quorate.task or a handler name"
+        raise TypeError(f"got {handler!r:.100}, expected {expected}{describe_wrapper(handler)}")
+    return {**handler.request(*args, **kwargs), **options}
 
 
 def get_converter(handler: object) -> Converter | None:
@@ -247,7 +249,8 @@ def _find_invalid_argument(args: object) -> str:
     """Return an error prefix that names the argument that JSON cannot encode, such as a string with a surrogate."""
     if not isinstance(args, dict | list):
         return ""
-    for key, value in args.items() if isinstance(args, dict) else enumerate(args):
+    arguments = args.items() if isinstance(args, dict) else enumerate(args)
+    for key, value in arguments:
         try:
             _encode(value)
         except (TypeError, ValueError, OverflowError, RecursionError):

@@ -59,6 +59,7 @@ class AsyncClusterMethods(AsyncResource):
         Returns:
             The status.
         """
+        # With `local=true`, the peer does not contact other shards.
         return await self._transport.call(cluster_api.STATUS, query={"local": None if all_shards else "true"})
 
     async def pause(self, kind: PauseScope, name: str = "", *, reason: str = "") -> PauseInfo:
@@ -235,7 +236,7 @@ class AsyncOperations(AsyncResource):
         request = build_request(cluster_api.DRAIN, peer, body=DrainRequest(grace_period, reason))
         response = await self._transport.send(request)
         drain = cluster_api.DRAIN.decode(response.body)
-        # The status must come from the shard of the draining peer.
+        # The response names the shard of the draining peer. The loop polls only that shard (`local=true`).
         shard = response.headers.get(SHARD_HEADER, "")
         deadline = self._backend.deadline_after(grace_period + self._transport.timeout_s)
         while drain.state != "drained":

@@ -53,14 +53,16 @@ class AsyncOutboxEntries(AsyncResource):
             # because that shard may be unreachable.
             request = build_request(tasks_api.SUBMIT, body=prepared.bodies[0], query={"accept": "local"})
             send = partial(self._transport.send, request)
-            response = await send_with_blobs(self._transport, prepared.blobs, send, "local")
+            response = await send_with_blobs(self._transport, prepared.blobs, send, accept="local")
         if response.status == HTTPStatus.ACCEPTED:  # 202 means that the task is only in the peer's outbox.
             return tasks_api.SUBMIT.decode_as(response.body, OutboxEntryInfo)
         # The cluster has accepted the task at once, so no entry exists. It is reported like a delivered one.
         info = tasks_api.SUBMIT.decode(response.body)
         at = info.submitted_at or datetime.now(UTC)
         ids = [info.id]
-        return OutboxEntryInfo(0, "", "delivered", accepted_at=at, settled_at=at, ids=ids, committed_ids=ids, reason="")
+        return OutboxEntryInfo(
+            number=0, peer="", state="delivered", accepted_at=at, settled_at=at, ids=ids, committed_ids=ids, reason=""
+        )
 
     async def list(self) -> Sequence[OutboxEntryInfo]:
         """Return all submissions in the peer's outbox, oldest first."""

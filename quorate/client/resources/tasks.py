@@ -58,7 +58,9 @@ class _BulkProgress:
 
     def on_lines(self, lines: list[bytes]) -> None:
         """Handle response lines: the result for each task, and then a summary."""
-        for line in filter(None, map(decode_bulk_line, lines)):
+        for line in map(decode_bulk_line, lines):
+            if line is None:  # A newer peer has added this kind of line.
+                continue
             self.cursor = line.cursor
             if isinstance(line, BulkSummaryInfo):
                 self.stopped = line.stopped
@@ -69,11 +71,12 @@ class _BulkProgress:
                 self._count(line)
 
     def _count(self, result: BulkResultInfo) -> None:
+        """Add the result of the bulk action on one task to the totals."""
         self._outcomes[result.outcome] += 1
         self._descendants += result.descendants
         if result.outcome == "refused":
             self._reasons[result.reason] += 1
-        # Only `MAX_PROBLEMS` are kept, so omit the harmless ones: tasks that a concurrent action has already retried.
+        # The report lists only `MAX_PROBLEMS` tasks, so it omits those that a concurrent action has already retried.
         is_problem = result.outcome != "done" and result.reason != "already_retried"
         if is_problem and len(self._problems) < MAX_PROBLEMS:
             self._problems.append(result)
@@ -198,7 +201,7 @@ class AsyncBulk(AsyncResource):
         """
         limit = int(body["limit"])
         progress = _BulkProgress(body.get("cursor"))
-        progress_at = self._backend.now()
+        deadline = self._backend.now() + self._transport.timeout_s
         while progress.matched < limit:
             matched_before = progress.matched
             remainder = {"limit": limit - progress.matched, "cursor": progress.cursor or None}
@@ -209,10 +212,8 @@ class AsyncBulk(AsyncResource):
             # This also returns, without an error, if the connection breaks in the middle of the response.
             await self._transport.long_poll(request, progress.on_lines)
             if progress.matched > matched_before:
-                # The timeout restarts at the end of a response that has reported tasks, however long that response
-                # took.
-                progress_at = self._backend.now()
-            if progress.is_finished or self._backend.now() > progress_at + self._transport.timeout_s:
+                deadline = self._backend.now() + self._transport.timeout_s
+            if progress.is_finished or self._backend.now() > deadline:
                 return progress.to_report()
             await self._backend.sleep(REOPEN_PAUSE_S)
         progress.stopped = "limit"
@@ -286,26 +287,26 @@ class AsyncTaskMethods(AsyncResource):
         async def fetch(**query: int | None) -> TaskLogsInfo:
             return await self._transport.call(explain_api.LOGS, task, query={**query, "consistency": consistency})
 
-        positions: dict[int, int] = {}  # The last line that was yielded, by attempt.
-        statuses: dict[int, str] = {}  # The last status that was seen, by attempt.
+        last_yielded_line: dict[int, int] = {}  # By attempt number.
+        last_status: dict[int, str] = {}  # By attempt number.
         latest = attempt or 1  # The newest attempt that an overview has listed, or else the first one to read.
         while True:
             overview = await fetch(attempt=attempt, tail=0)  # This lists the attempts without their lines.
             summaries = {summary.attempt: summary for summary in overview.attempts}
             previous_latest = latest
             latest = max(summaries, default=latest)
-            # The overview lists only the attempts that are still in the task's timeline. A replay does not log earlier
-            # lines again, so for a workflow, the attempts that have dropped out since the last overview are read too.
+            # The overview lists only recent attempts. A workflow logs each line in just one of its attempts, so the
+            # older ones are read too. If the first overview lists attempts 40 to 50, this adds attempts 1 to 39.
             unlisted = range(previous_latest, latest) if overview.is_workflow else ()
             for number in sorted({*summaries, *unlisted}):
                 summary = summaries.get(number) or (await fetch(attempt=number, tail=0)).attempts[0]
                 # Fetch the new lines page by page. Afterwards, `part` has the attempt's latest status.
                 part = summary
-                while part.status == "available" and positions.get(number, 0) < summary.last_line:
-                    (part,) = (await fetch(attempt=number, after_line=positions.get(number, 0))).attempts
+                while part.status == "available" and last_yielded_line.get(number, 0) < summary.last_line:
+                    (part,) = (await fetch(attempt=number, after_line=last_yielded_line.get(number, 0))).attempts
                     if not part.lines:
                         break
-                    positions[number] = part.lines[-1].number
+                    last_yielded_line[number] = part.lines[-1].number
                     yield part
                 may_still_log = part.running and follow
                 is_usually_empty = overview.is_workflow and not attempt  # Most attempts of a workflow log nothing.
@@ -313,10 +314,12 @@ class AsyncTaskMethods(AsyncResource):
                     continue
                 # A status such as "unreachable" explains why lines are missing. It is yielded only when it changes, and
                 # not again on every poll.
-                if part.status not in ("available", statuses.get(number)):
+                if part.status != "available" and part.status != last_status.get(number):
                     yield part
-                statuses[number] = part.status
-            if not follow or overview.has_ended or (attempt is not None and not overview.attempts[0].running):
+                last_status[number] = part.status
+            if not follow or overview.has_ended:
+                return
+            if attempt is not None and not overview.attempts[0].running:  # The requested attempt has ended.
                 return
             await self._backend.sleep(LOG_POLL_INTERVAL_S)
 

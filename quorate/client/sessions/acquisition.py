@@ -50,7 +50,7 @@ class Acquisition(SessionResource):
         """The `Backend.lease_time` at which a turn in a token ring or a revoked lock ends, despite keepalives."""
         # Only a token ring has the option `hold`, the length of a turn. For any other kind, this is 0.
         self._hold_s = float(spec.options.get("hold", 0))
-        self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION or float("inf")
+        self.poll_interval_s = self._hold_s * POLL_HOLD_FRACTION if self._hold_s else float("inf")
         """Maximum seconds between the polls of this lock request while it waits. Only a token ring has a limit."""
         self._backend = session.transport.backend
         self._outcome: dict[str, int] | Exception | None = None
@@ -178,7 +178,7 @@ class Acquisition(SessionResource):
             if result.status in (STATUS_HELD, STATUS_WAITING):
                 self.session.run_in_background(self._withdraw)
         elif result.status == STATUS_WAITING:
-            # The peer answered after the poll was sent, so a turn in a token ring cannot have begun before that time.
+            # The lock was not yet granted when this poll was sent. `acquire` counts a turn in a token ring from there.
             self._not_held_at = self._sent_at
             self._is_queued = True
         elif result.status == STATUS_HELD:
@@ -195,13 +195,13 @@ class Acquisition(SessionResource):
     async def release(self) -> None:
         """Release the lock, and set `was_lost` if it had already been lost, for example because its lease expired.
 
-        This method does not raise. If no peer is reachable, the client releases the lock once it has reconnected, or
-        the cluster does so when the session expires. If the caller is interrupted, the release continues in the
-        background, because the session would otherwise renew the lock for as long as the client is open.
+        If no peer is reachable, no error is raised. The client releases the lock once it has reconnected, or the
+        cluster does so when the session expires. If the caller is interrupted, the release continues in the background,
+        because the session would otherwise renew the lock for as long as the client is open.
         """
         self.was_lost |= not self.is_trusted
         self.was_released = True
-        confirmations: list[bool] = []
+        confirmations: list[bool] = []  # For each lock name, whether the cluster has confirmed the release.
         # An acquisition that has ended needs no request, unless it was revoked and the cluster waits for the release.
         if not self.has_ended or self.awaits_release:
             releases = [partial(self._release, name, fence) for name, fence in self.fences.items()]
@@ -242,9 +242,10 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
     """
     deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     has_changed_shard = False
-    # The slots select a session in which `owner` already holds the lock. Only a semaphore's slots depend on the
-    # request's key, and a semaphore is not reentrant, so an empty key suffices.
-    get_session = partial(sessions.get, spec.ttl_s, spec.renew_interval_s, spec.slots(owner, ""), spec.namespace)
+    # A lock is reentrant only within one session, so the pool prefers a session in which `owner` already holds it.
+    # `slots` identifies such a holding. The key matters only for semaphores, which are not reentrant.
+    slots = spec.slots(owner, key="")
+    get_session = partial(sessions.get, spec.ttl_s, spec.renew_interval_s, slots, spec.namespace)
     while True:
         session = await sessions.transport.outlast_outage(get_session, deadline - sessions.backend.lease_time())
         acquisition = Acquisition(session, spec, owner)

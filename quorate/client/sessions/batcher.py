@@ -99,7 +99,8 @@ class AcquireBatcher:
         # None, or holds a later task. If that task is in `_requests`, it has already taken a batch.
         if request is None or request in self._requests:
             return
-        waiters = self._requests[request] = self._collect_batch()
+        waiters = self._collect_batch()
+        self._requests[request] = waiters
 
         def on_lines(lines: list[bytes]) -> None:
             """Pass the results in a part of the streamed response, one per line, to their waiters."""

@@ -332,19 +332,19 @@ class KeepaliveSession:
         # Other callers can acquire and release locks while the cluster's list is being fetched. A lock is therefore
         # marked as lost only if the client held it both before and after the request, and an entry is withdrawn only if
         # the client knew it at neither time.
-        before = dict(self._resources)
-        held = [resource for resource in before.values() if resource.fences]
+        known_before = dict(self._resources)
+        held_before = [resource for resource in known_before.values() if resource.fences]
         info = await self.transport.call(sessions_api.GET, self.id)
         listed_keys = {key for entry in info.acquisitions for key in entry.keys}
         is_list_complete = info.acquisition_count == len(info.acquisitions)  # A peer truncates a long list.
         if is_list_complete:
-            for resource in held:
+            for resource in held_before:
                 if resource.key not in listed_keys and resource.key in self._resources:
                     self.detach(resource)
                     resource.end()
         for entry in info.acquisitions:
             for key in entry.keys:
-                if key not in before and key not in self._resources:
+                if key not in known_before and key not in self._resources:
                     spec = LockSpec(cast(PrimitiveKind, entry.kind), (entry.name,), entry.namespace, self.ttl_s)
                     await withdraw(self, spec, entry.owner, key)
 
@@ -413,7 +413,9 @@ class SessionPool:
                     raise
                 continue  # The session has expired, so the next iteration opens another.
             except RequestRejectedError:
-                if not session.id:  # The error may be specific to its namespace, so other callers need a new session.
+                # A session without an ID could not be opened. The cause may be specific to this namespace, so other
+                # callers must not reuse the session.
+                if not session.id:
                     session.mark_ended()
                 raise
             return session

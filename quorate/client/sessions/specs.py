@@ -71,10 +71,10 @@ def thread_owner() -> str:
 
     OS thread IDs are unsuitable because they are reused.
     """
-    # A greenlet gets its name from `_owners`. The thread-local `_threads` cannot tell greenlets apart if gevent has
-    # patched `threading` only after this module was imported.
     greenlet = sys.modules["greenlet"].getcurrent() if "greenlet" in sys.modules else None
     if greenlet is not None and greenlet.parent is not None:  # A thread's main greenlet has no parent.
+        # The thread-local `_threads` is shared by all greenlets of a thread if gevent patched `threading` after this
+        # module was imported. The name of a greenlet is therefore stored in the dictionary `_owners`.
         return _owners.get(greenlet) or _owners.setdefault(greenlet, _make_owner(threading.current_thread().name))
     if not hasattr(_threads, "owner"):
         _threads.owner = _make_owner(threading.current_thread().name)

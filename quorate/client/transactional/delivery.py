@@ -111,12 +111,12 @@ class Round:
         retried.
         """
         row, request = outgoing
-        # A row must wait for the batch's answer if it has the same stream or idempotency key as a row in the batch, or
-        # if it lists such a row in `after`.
-        names = {row.id, row.stream, request["key"]} - {""}
+        names = {row.id, row.stream, request["key"]} - {""}  # A row without a stream has "".
         # A row with a target is a signal, which has another endpoint. A large row needs an upload first.
         goes_alone = bool(row.target) or row.size_bytes > INLINE_BYTES
         has_other_namespace = bool(self._batch) and namespace_of(self._batch[0].request) != namespace_of(request)
+        # A row must wait for the batch's answer if it shares a stream or an idempotency key with a row in the batch, or
+        # if its `after` option lists a row in the batch.
         depends_on_batch = not self._names_in_batch.isdisjoint([*names, *request.get("after", ())])
         if goes_alone or has_other_namespace or depends_on_batch:
             self._send_batch()
@@ -146,7 +146,8 @@ class Round:
         """
         request = dict(outgoing.request)
         submission_ids = filter(is_submission_id, request.get("after", ()))
-        if task_ids := {each: self._resolve(each, "after") for each in submission_ids}:
+        task_ids = {submission_id: self._resolve(submission_id, "after") for submission_id in submission_ids}
+        if task_ids:
             # Two submissions can resolve to the same task, so duplicates are removed.
             request["after"] = list(dict.fromkeys(task_ids.get(each, each) for each in request["after"]))
             # The arguments can refer to the results of these dependencies, also by their submission IDs.
@@ -161,10 +162,11 @@ class Round:
         """
         if self.tasks.get(submission_id):
             return self.tasks[submission_id]
-        # If this round has delivered the row without learning its task ID, the table still shows the row as pending, so
-        # the cluster is asked instead.
-        row = None if submission_id in self.tasks else self._table.find(submission_id)
-        if row is None:  # A delivered row is usually deleted, and the cluster knows the task by the submission ID.
+        # This round may have delivered the row without learning its task ID. The table then still shows it as pending.
+        is_table_outdated = submission_id in self.tasks
+        row = None if is_table_outdated else self._table.find(submission_id)
+        if row is None:
+            # Most rows are deleted after their delivery, so ask the cluster, which finds the task by the submission ID.
             try:
                 return self._read(submission_id).id
             except NotFoundError:
@@ -265,8 +267,10 @@ class Round:
         """Note that a row was delivered. `_record` writes this to the table."""
         row = outgoing.row
         self.tasks[row.id] = task
-        # The cluster knows a task by its submission ID only if that is its key. Otherwise, the row must map the two.
-        if not row.target and outgoing.request["key"] != row.id:
+        # The cluster can find a task by its submission ID only if that ID is the idempotency key. If the caller chose
+        # another key, the row stays as a receipt. A signal creates no task, so it needs no receipt.
+        is_signal = bool(row.target)
+        if not is_signal and outgoing.request["key"] != row.id:
             self._delivered_to_keep.add(row.id)
 
     def _fail(self, row: Row, error: QuorateError, *, is_in_doubt: bool = False) -> None:
@@ -293,15 +297,15 @@ class Round:
     def _record(self, ids: list[str]) -> None:
         """Write the outcomes of the round to the table, and release the claim on the rows that were not tried."""
         # `tasks` has all delivered rows. Each is deleted, unless it stays as a receipt that maps its ID to its task.
-        if delivered := [each for each in self.tasks if each not in self._delivered_to_keep]:
-            self._table.delete(delivered)
+        if to_delete := [row_id for row_id in self.tasks if row_id not in self._delivered_to_keep]:
+            self._table.delete(to_delete)
         for submission_id in sorted(self._delivered_to_keep):
             self._table.keep_receipt(submission_id, self.tasks[submission_id], self._now_ms())
         for failure, failed in self._failures.items():
             self._table.record_failure(
                 failed, self._claim, failure.error, failure.retry_at_ms, is_in_doubt=failure.is_in_doubt
             )
-        if unsent := [each for each in ids if each not in self.tasks and each not in self.errors]:
+        if unsent := [row_id for row_id in ids if row_id not in self.tasks and row_id not in self.errors]:
             self._table.release(unsent, self._claim)
 
 
@@ -311,9 +315,13 @@ def _list_relative_times(request: Mapping[str, Any]) -> list[str]:
 
 
 def _log_failure(row: Row, error: RequestRejectedError, *, is_final: bool) -> None:
-    """Log a row's first failure and its rejection. The cluster's explanation is left out, as it may quote arguments."""
+    """Log an error if a row is permanently rejected, or a warning if its first attempt has failed and will be retried.
+
+    The message omits the cluster's explanation, which may quote the task's arguments.
+    """
     subject = f"a signal to {row.target}" if row.target else f"a task of {row.handler}"
-    reason = " in ".join(filter(None, [error.kind or f"HTTP {error.status}", error.field]))
+    kind = error.kind or f"HTTP {error.status}"
+    reason = f"{kind} in {error.field}" if error.field else kind
     if is_unknown_handler(error):
         reason = "no peer has registered the handler, so add its module to the peers' `modules` and restart them"
     reason += "; the backlog has the full error, see `quorate docs guide/transactions#monitoring`"

@@ -298,7 +298,9 @@ class TransactionalHandle(CheckedHandle[T]):
         check_handler(TaskInfo(row.id, State.SCHEDULED, handler=row.handler), self._converter)
         if row.state == "delivered":
             self._id = row.task
-        return None if self._id else row
+        if self._id:  # The task ID comes from this receipt, or another thread has stored it in the meantime.
+            return None
+        return row
 
     def _find_row(self, with_body: bool) -> Row | None:
         """Look for the task's row in the open transactions and the table of each relay, and remember that relay."""
@@ -319,8 +321,8 @@ def write_signal(
         task = task._handle
     # A handle from `find` has an `_address`, which its requests use in place of the ID.
     target = task if isinstance(task, str) else (getattr(task, "_address", "") or task.id)
-    # Only a handle that has submitted its task has an idempotency key. One without a key comes from a call such as
-    # `f.handle(id)`, whose ID may be untrusted input, so the relay must check that the task belongs to `f`.
+    # The ID in `f.handle(id)` may be untrusted input, so the relay must check that the task belongs to `f`. Such a
+    # handle has no idempotency key, unlike the result of a submission. Its `_converter` has the name of `f`.
     required_handler = ""
     if isinstance(task, CheckedHandle) and not task.key and task._converter is not None:
         required_handler = task._converter.name

@@ -67,7 +67,8 @@ def is_unknown_handler(error: RequestRejectedError) -> bool:
 
 def plan_retry_ms(row: Row, error: QuorateError, now_ms: int) -> int | None:
     """Return the time of the next attempt, or None if the rejection is final."""
-    pause_ms: int = min(FIRST_PAUSE_MS * 2 ** min(row.attempts, 16), MAX_PAUSE_MS)
+    doublings = min(row.attempts, 16)  # The limit only keeps the power small. `MAX_PAUSE_MS` is reached sooner.
+    pause_ms: int = min(FIRST_PAUSE_MS * 2**doublings, MAX_PAUSE_MS)
     retry_at_ms = now_ms + pause_ms
     if not isinstance(error, RequestRejectedError) or is_transient(error):
         return retry_at_ms

@@ -195,12 +195,14 @@ class Relay:
 
     def hurry(self, runner: BlockingRunner) -> None:
         """Deliver the due rows as soon as possible."""
-        if (table := self.find_table(runner)) is self._table:
+        table = self.find_table(runner)
+        if table is self._table:  # The relay's thread delivers the rows of the application's table.
             self._find_thread().wake()
             return
-        # An in-memory table has no thread, so the caller runs rounds for as long as they deliver something.
-        while (finished := run_round(table, runner)) is not None and finished.tasks:
-            pass
+        # A private in-memory table has no thread, so the caller runs rounds until one delivers nothing.
+        while (finished := run_round(table, runner)) is not None:
+            if not finished.tasks:
+                break
 
     def _find_thread(self) -> "_RelayThread":
         """Return the thread of this process, and start it if there is none."""
@@ -256,7 +258,8 @@ def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row)
     with runner.defer_inline_tasks():
         table.insert(row, table.database.execute)
         while (finished := run_round(table, runner)) is not None:
-            if (error := finished.errors.get(row.id)) is not None and not is_transient(error):
+            error = finished.errors.get(row.id)
+            if error is not None and not is_transient(error):
                 table.discard(row.id)
                 raise error
             if not finished.tasks:  # Nothing was delivered, so another round would fail in the same way.
@@ -286,7 +289,8 @@ class _RelayThread:
     def start(self) -> None:
         """Start the thread without the caller's context variables, or log a warning if the process cannot run it."""
         # Without thread support, uWSGI would suspend the thread between requests, possibly while it holds a lock.
-        if getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        supports_threads = getattr(sys.modules.get("uwsgi"), "has_threads", True)  # Always true outside uWSGI.
+        if supports_threads:
             with suppress(RuntimeError):  # Python cannot start a thread, for example because it is shutting down.
                 contextvars.Context().run(self._thread.start)
                 return
@@ -327,7 +331,10 @@ class _RelayThread:
         """
         IN_RELAY.set(True)
         pause_s = POLL_S
-        while self._wait(pause_s) or not self._is_stopping:  # A commit just before `stop` still gets its round.
+        while True:
+            is_round_requested = self._wait(pause_s)
+            if self._is_stopping and not is_round_requested:  # A commit just before `stop` still gets its round.
+                break
             try:
                 has_worked, pause_s = self._deliver_due()
             except Exception as error:  # noqa: BLE001 - each database driver has its own exceptions
@@ -338,7 +345,8 @@ class _RelayThread:
                 logger.info("The relay of transactional submissions works again")
                 self._failures = 0
             with self._condition:
-                # A framework may report a commit before its row is visible. The next pauses then start short and grow.
+                # If a commit was reported before its row was visible, `wake` has lowered `_recheck_s` so that the
+                # thread soon looks again. That limit grows back to `POLL_S` over the next few pauses.
                 pause_s = min(pause_s, self._recheck_s)
                 self._recheck_s = min(4 * self._recheck_s, POLL_S)
             if pause_s == POLL_S and not has_worked:  # An idle relay keeps no database connection.
@@ -363,16 +371,21 @@ class _RelayThread:
             self._condition.wait_for(is_over, max(0.0, pause_s - LINGER_S))
             was_woken = self._is_woken
             self._is_woken = False
-        # During an outage, a last round would only delay the exit.
-        return was_woken and not (self._is_stopping and self._failures)
+        if self._is_stopping and self._failures:
+            return False  # During an outage, a last round would only delay the exit.
+        return was_woken
 
     def _deliver_due(self) -> tuple[bool, float]:
         """Run rounds until no row is due. Return whether there were any, and the seconds until the next is due.
 
         Raise the error of an outage. From time to time, this also deletes the delivered rows whose retention has ended.
         """
-        if is_test_mode_active() or (runner := self._find_runner()).is_simulated:
-            return False, POLL_S  # A test has begun since the thread started.
+        # A test may have begun since the thread started. The thread delivers nothing during a test.
+        if is_test_mode_active():
+            return False, POLL_S
+        runner = self._find_runner()
+        if runner.is_simulated:
+            return False, POLL_S
         has_worked = False
         # The clock is read before each search for due rows. With a later time, a row that became due just after the
         # last search would be missed both by that search and by `find_next_due_ms`.
@@ -400,7 +413,8 @@ class _RelayThread:
             return
         absent = create_id(runner, "default")
         # The timeout doubles after each failure, because the cluster may only be slow.
-        timeout_s = min(PROBE_TIMEOUT_S * 2 ** min(self._failures, 8), MAX_PROBE_TIMEOUT_S)
+        doublings = min(self._failures, 8)  # The limit only keeps the power from overflowing.
+        timeout_s = min(PROBE_TIMEOUT_S * 2**doublings, MAX_PROBE_TIMEOUT_S)
         try:
             runner.run(lambda core: read_task(core, absent, timeout_s))
         except RequestRejectedError as error:

@@ -42,19 +42,20 @@ async def send_tasks(core: ClientCore, requests: Sequence[Mapping[str, Any]]) ->
     lines = list(map(encode_json, requests))
     if len(lines) == 1 and len(lines[0]) > INLINE_BYTES:
         blobs = PendingBlobs()
-        submission = build_submission(encode_json(blobs.pack_request(requests[0], namespace)), namespace, 0.0)
+        submission = build_submission(encode_json(blobs.pack_request(requests[0], namespace)), namespace, wait_s=0.0)
         response = await send_with_blobs(core.transport, blobs, lambda: core.transport.send(submission))
         return Answers([tasks_api.SUBMIT.decode(response.body).id])
-    response = await _send(core, build_submission(b"\n".join(lines) + b"\n", namespace, 0.0, NDJSON))
+    body = b"\n".join(lines) + b"\n"
+    response = await _send(core, build_submission(body, namespace, wait_s=0.0, content_type=NDJSON))
     # A task keeps this outcome unless its response line accepts or clearly rejects it.
     outcomes: list[str | QuorateError] = [OutcomeUnknownError("the cluster did not confirm the task")] * len(lines)
     response_lines = [decode_submit_line(line) for line in response.body.split(b"\n") if line]
-    # An unknown kind of line is None. `line.line` is the number of the request line that it answers, starting at 1.
-    for line in filter(None, response_lines):
-        if isinstance(line, AcceptedLineInfo):
-            outcomes[line.line - 1] = line.id
-        elif line.status not in UNKNOWN_STATUSES:
-            outcomes[line.line - 1] = line_error(line, None)
+    for answer in filter(None, response_lines):  # An unknown kind of line is decoded as None.
+        index = answer.line - 1  # The cluster numbers the lines of the request from 1.
+        if isinstance(answer, AcceptedLineInfo):
+            outcomes[index] = answer.id
+        elif answer.status not in UNKNOWN_STATUSES:
+            outcomes[index] = line_error(answer, None)
     return Answers(outcomes, response.follows_unanswered)
 
 

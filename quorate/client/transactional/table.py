@@ -158,16 +158,16 @@ class SubmissionTable:
 
         `oid` identifies the table into which the caller's `execute` has inserted.
         """
-        # First try to answer on the caller's connection, because a second one might have to wait for a pool. The relay
-        # uses the default `search_path` (`reset_val`). For each table of this name, the query returns true if the
-        # caller's path (`setting`) is the default, or if the default path includes the table's schema (`nspname`). If
-        # there is only one such table and its value is true, the relay reads the same table as the caller.
+        # First try to answer on the caller's connection, because a second one might have to wait for a pool.
+        # The relay uses the default `search_path` (`reset_val`). The query returns a boolean for each table of this
+        # name: whether the caller's path (`setting`) is the default, or the default includes its schema (`nspname`).
         is_found_by_default = (
             "SELECT setting = reset_val OR nspname = ANY(string_to_array(replace(reset_val, ' ', ''), ',')) "
             "FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace, pg_settings "
             "WHERE relname = :name AND name = 'search_path'"
         )
-        if [found for (found,) in execute(is_found_by_default, {"name": TABLE_NAME}).rows] == [True]:
+        found_by_relay = [found for (found,) in execute(is_found_by_default, {"name": TABLE_NAME}).rows]
+        if found_by_relay == [True]:  # Only one table has this name, and the relay finds it.
             return False
         # Otherwise, look up the table as the relay does. In this thread, Django would use the caller's connection.
         with ThreadPoolExecutor(1) as thread:
@@ -196,7 +196,8 @@ class SubmissionTable:
         total_bytes = 0
         for submission_id, size_bytes in sizes.items():
             total_bytes += size_bytes
-            if len(ids) == MAX_ROUND_ROWS or (ids and total_bytes > MAX_ROUND_BYTES):
+            is_too_large = total_bytes > MAX_ROUND_BYTES and len(ids) > 0  # The first row is taken at any size.
+            if len(ids) == MAX_ROUND_ROWS or is_too_large:
                 break
             ids.append(submission_id)
         return ids
@@ -221,11 +222,13 @@ class SubmissionTable:
         return self._run(statement, now_ms=now_ms, token="").rows
 
     def claim(self, ids: Sequence[str], claim: Claim) -> list[Row]:
-        """Reserve the rows that are still due for one round, and return those that it can send without reordering.
+        """Reserve those of the given rows that are still due, and return the rows that the round may send.
 
-        The row's `due_ms` becomes the time at which the claim expires, which hides the row from other rounds. Its
-        `sent_ms`, the earliest time at which the cluster may have accepted it, is set in advance, because the relay may
-        stop right after sending it. A row that would overtake an earlier one is claimed too, but is not returned.
+        A claim sets `due_ms` to its own expiry, which hides the row from other rounds until then. It also sets
+        `sent_ms`, unless an earlier round has. `sent_ms` is the earliest time at which the cluster may have accepted
+        the row. It is written before the row is sent, because the relay may crash right after sending.
+
+        A claimed row is not returned if it would overtake an earlier row that this round has not claimed.
         """
         values = {"token": claim.token, "now_ms": claim.at_ms}
         update = (
@@ -297,10 +300,11 @@ class SubmissionTable:
             "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
         )
         state = "rejected" if retry_at_ms is None else "pending"
-        # `_UNCLAIM` marks a row as never sent if its `sent_ms` equals `unsent_ms`. The claim's time matches the rows
-        # that were not in doubt before this round. If the cluster may have accepted the rows in this round, they must
-        # all keep their `sent_ms`, so 0 is passed, which matches no claimed row.
-        unsent_ms = 0 if is_in_doubt else claim.at_ms
+        # `_UNCLAIM` marks a row as never sent if its `sent_ms` equals `unsent_ms`.
+        if is_in_doubt:
+            unsent_ms = 0  # The cluster may have accepted the rows. No claimed row has this value, so none is marked.
+        else:
+            unsent_ms = claim.at_ms  # A row that an earlier round left in doubt has an older time, and is not marked.
         self._run(
             statement, ids, token=claim.token, unsent_ms=unsent_ms, state=state, due_ms=retry_at_ms or 0, error=error
         )
@@ -328,10 +332,11 @@ class SubmissionTable:
             f"SELECT ordinal, {_COLUMNS_WITHOUT_BODY} FROM {self._name} "
             f"WHERE state IN ('pending', 'rejected') AND ordinal > :ordinal ORDER BY ordinal LIMIT {MAX_ROUND_ROWS}"
         )
-        ordinal = 0
-        while page := self._run(statement, ordinal=ordinal).rows:
-            yield from (_to_row(values[1:]) for values in page)
-            ordinal = page[-1][0]
+        last_ordinal = 0
+        while page := self._run(statement, ordinal=last_ordinal).rows:
+            for ordinal, *columns in page:
+                yield _to_row(columns)
+                last_ordinal = ordinal
 
     def summarize(self) -> dict[str, tuple[int, int]]:
         """Return the number of rows and the oldest `created_ms`, for the states `pending` and `rejected`."""

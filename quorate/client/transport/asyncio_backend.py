@@ -135,9 +135,10 @@ class AsyncioBackend(Backend):
             )
         self._loop = loop
 
-    def _pool(self, connections: int, shard: str, socket_path: str) -> AsyncPool:
+    def _pool(self, max_connections: int, shard: str, socket_path: str) -> AsyncPool:
+        """Return the connection pool for these parameters, and create it on first use."""
         self._check_usable()
-        key = connections, shard, socket_path
+        key = max_connections, shard, socket_path
         if key not in self._pools:
-            self._pools[key] = AsyncPool(connections, socket_path)
+            self._pools[key] = AsyncPool(max_connections, socket_path)
         return self._pools[key]

@@ -472,8 +472,8 @@ class BlockingBackend(Backend):
         try:
             return await _block(operation)
         except TimeoutError as error:
-            # The socket times out only at the deadline, and a timeout of the operating system has an error number.
-            # Any other timeout comes from the application, and must not be retried like that of a silent peer.
+            # The application, for example a signal handler, can raise this error too, and then no retry must follow.
+            # Its error has no `errno`, unlike the operating system's, and precedes the deadline, unlike the socket's.
             if error.errno is None and self.now() < exchange.deadline - TIMER_TOLERANCE_S:
                 raise _Interrupted(error) from None
             raise
@@ -671,27 +671,25 @@ class _Timeout:
     def __init__(self, backend: BlockingBackend, deadline: float) -> None:
         self._task = backend._current
         self._deadline = deadline
-        self._outer = self._task.deadline
+        self._outer_deadline = self._task.deadline
 
     async def __aenter__(self) -> "_Timeout":
-        self._task.deadline = min(self._outer, self._deadline)
+        self._task.deadline = min(self._outer_deadline, self._deadline)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Restore the deadline from before the block, and turn `_Expired` into `TimeoutError` if it was this block's.
 
-        `_outer` is the task's deadline from before the block. `task.expired` is the block, if any, that another task
-        has ended early with `BlockingBackend.expire`. If that is an enclosing block, `_outer` is outdated and would
-        undo the expiry, so the new deadline of that block replaces it.
+        `task.expired` is the block, if any, that another task has ended early with `BlockingBackend.expire`.
         """
         if self._task.expired is self:
             self._task.expired = None
-        elif self._task.expired is not None:  # An enclosing block has expired since this one was entered.
-            self._outer = self._task.expired._deadline
-        self._task.deadline = self._outer
-        # The deadline that has passed is this block's only if it is earlier than `_outer`. Otherwise, `_Expired` must
-        # continue to the enclosing block.
-        if kind is _Expired and self._deadline < self._outer:
+        elif self._task.expired is not None:
+            # An enclosing block was ended early. Restoring its original deadline would undo that.
+            self._outer_deadline = self._task.expired._deadline
+        self._task.deadline = self._outer_deadline
+        # `_Expired` belongs to the block with the earliest deadline. If that is an enclosing block, it propagates.
+        if kind is _Expired and self._deadline < self._outer_deadline:
             raise TimeoutError from None
 
 

@@ -145,7 +145,8 @@ class ChannelPool:
         if task not in self._results:
             # Nothing reads an idle channel, so the result may still be unread on the channel that watches the task.
             for state in list(self._endpoints.values()):
-                if channel := next((channel for channel in state.idle if task in channel.watched), None):
+                channel = next((idle for idle in state.idle if task in idle.watched), None)
+                if channel is not None:
                     await self._receive_pushed(state, channel, task, may_wait=may_wait)
                     break
         result = self._results.pop(task, None)
@@ -181,7 +182,8 @@ class ChannelPool:
 
     def _store_result(self, task: str, result: bytes) -> None:
         """Keep a pushed result until a caller takes it, and discard the oldest ones beyond the limits."""
-        self._results_bytes += len(result) - len(self._results.pop(task, b""))
+        replaced = self._results.pop(task, b"")
+        self._results_bytes += len(result) - len(replaced)
         self._results[task] = result
         while self._results and (len(self._results) > MAX_RESULTS or self._results_bytes > MAX_RESULTS_BYTES):
             _, oldest = self._results.popitem(last=False)

@@ -159,8 +159,10 @@ class EndpointDiscovery:
         if self._settings.learned_address_risk(endpoint):  # For example, the token would be sent without TLS.
             return ""
         view = await self._fetch_members(endpoint)
-        identity = None if view is None else (view.cluster, view.peer, view.incarnation)
-        return endpoint if identity == (self.pool.cluster, member.id, member.incarnation) else ""
+        if view is None:
+            return ""
+        expected_identity = (self.pool.cluster, member.id, member.incarnation)
+        return endpoint if (view.cluster, view.peer, view.incarnation) == expected_identity else ""
 
     async def _fetch_members(self, endpoint: str) -> PeerListInfo | None:
         """Return the member list as one peer sees it, or None if that peer gives no usable response."""
@@ -203,6 +205,7 @@ class ShardDiscovery(EndpointDiscovery):
         """
         configured = self._settings.endpoints
         scheme = configured[0].partition(":")[0]
+        may_learn_addresses = not is_proxied
         self.pool.cluster = info.cluster
         self._ids_in_map = {}
         self._other_shard_urls = set()
@@ -212,7 +215,7 @@ class ShardDiscovery(EndpointDiscovery):
                     url = parse_endpoint(peer.http, scheme)
                     if entry.name != self._shard:
                         self._other_shard_urls.add(url)
-                    elif url in configured or not (is_proxied or self._settings.learned_address_risk(url)):
+                    elif url in configured or (may_learn_addresses and not self._settings.learned_address_risk(url)):
                         self._ids_in_map[url] = peer.id
         # A configured endpoint is trusted, so it is used at once. The map's other addresses must pass `_probe` first.
         self.pool.set_direct([*self.pool.direct, *(url for url in self._ids_in_map if url in configured)])

@@ -78,7 +78,8 @@ class FrozenPeerDetector:
         with suppress(QuorateError, OSError):
             await self._send(endpoint, build_request(LIVEZ), PROBE_S)
             return False
-        others = [other for other in pool.direct or pool.order if other != endpoint]
+        candidates = pool.direct or pool.order  # `direct` lists the shard's own peers, if the client knows any.
+        others = [other for other in candidates if other != endpoint]
         for other in others[:2]:
             with suppress(QuorateError, OSError):
                 response = await self._send(other, build_request(READYZ), PROBE_S / 2)

@@ -157,7 +157,7 @@ class HttpTransport:
     ) -> AsyncGenerator[T, None]:
         """Iterate over the `items` of every page of a list endpoint. No connection is held between pages.
 
-        If a list that spans shards lacks some of them, issue an `IncompleteListWarning`.
+        If a page names an unreachable shard that no earlier page has named, issue an `IncompleteListWarning`.
         """
         shard = ""
         cursor: str | None = None
@@ -167,14 +167,17 @@ class HttpTransport:
             response = await self.send(request)
             page = endpoint.decode(response.body)
             unreachable = getattr(page, "unreachable_shards", None)
-            if not isinstance(unreachable, dict):  # The list does not span shards, so only this one knows the cursor.
+            # Only the page of a list that spans shards has a dictionary here. Any other list must continue on the same
+            # shard, because no other shard knows the cursor.
+            if not isinstance(unreachable, dict):
                 shard = response.headers.get(SHARD_HEADER, "")
             elif unreachable.keys() - reported_shards:
                 reported_shards.update(unreachable)
                 warnings.warn(IncompleteListWarning(unreachable), stacklevel=1)
             for item in items(page):
                 yield item
-            if not (cursor := page.cursor):
+            cursor = page.cursor
+            if not cursor:
                 return
 
     async def long_poll(self, request: ClientRequest, on_lines: Callable[[list[bytes]], None]) -> None:
@@ -329,11 +332,10 @@ class HttpTransport:
     ) -> Awaitable[ClientResponse]:
         """Return an awaitable that makes one attempt of a request at one endpoint.
 
-        A request with a `probe` is retried only at a peer that has answered that probe. A session's keepalive has one,
-        so that a client which can send but not receive does not keep its lease alive.
+        `request.probe` is another request, which the peer must answer before it gets a retry. A session's keepalive has
+        a probe, so that a client which can send but not receive does not keep renewing its lease.
 
-        A request that transfers large values may take longer than `timeout_s`, as long as the peer answers liveness
-        checks. Those are not long polls, so their timeout excludes the `wait_s` that is a part of `timeout_s`.
+        A transfer of large values may take longer than `timeout_s`, as long as the peer answers liveness checks.
         """
         if request.probe is not None and failover.is_retrying:
             attempt = partial(self._send_after_probe, endpoint, request.probe, request, timeout_s)
@@ -342,7 +344,8 @@ class HttpTransport:
         if not request.transfer_bytes:
             return attempt()
         check_liveness = partial(self._send_to, endpoint, build_request(LIVEZ))
-        return watch_transfer(self.backend, attempt, check_liveness, timeout_s - request.wait_s, failover.on_progress)
+        liveness_timeout_s = timeout_s - request.wait_s  # A liveness check needs no time for a long poll.
+        return watch_transfer(self.backend, attempt, check_liveness, liveness_timeout_s, failover.on_progress)
 
     def _explain_silence(self, error: OSError, waited_s: float, *, is_repeated: bool) -> str:
         """Describe an attempt without a response.
@@ -394,9 +397,10 @@ class HttpTransport:
             try:
                 if pool is not None and _is_small_task_call(request):
                     detector.watch(timeout, endpoint, pool)
-                # `channels.send` returns None if it has not sent the request, which then uses HTTP.
-                if fits_channel and (response := await self.channels.send(endpoint, request, headers, timeout_s)):
-                    return response
+                if fits_channel:
+                    response = await self.channels.send(endpoint, request, headers, timeout_s)
+                    if response:  # None means that no channel has sent the request, which then uses HTTP.
+                        return response
                 response = await self._send_http(endpoint, request, headers, is_streamed)
                 if fits_channel and response.is_success:
                     self.channels.on_http_success(endpoint)  # A channel is opened only after HTTP has worked.
@@ -433,8 +437,10 @@ def _is_small_task_call(request: ClientRequest) -> bool:
     `FrozenPeerDetector` watches only these requests. A lock request has a short timeout of its own, and a large request
     may keep a healthy peer too busy to answer a probe.
     """
-    # `SUBMIT.path` is `/v1/tasks`. Of the paths below it, such as `/v1/tasks/wait`, only long polls count.
-    is_task_call = request.path.startswith(SUBMIT.path) if request.wait_s else request.path == SUBMIT.path
+    if request.wait_s:  # Any long poll at or below `/v1/tasks` counts, such as `/v1/tasks/wait`.
+        is_task_call = request.path.startswith(SUBMIT.path)
+    else:
+        is_task_call = request.path == SUBMIT.path
     return is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
 
 

@@ -57,7 +57,8 @@ class LeaderSearch:
         self._leader = leader
         self._started_at = now
         self._pause_s = min(2 * self._pause_s, MAX_PAUSE_S) if is_same_leader else MIN_PAUSE_S
-        for endpoint in (pool.direct or pool.order)[:MAX_DISCOVERED]:
+        candidates = pool.direct or pool.order  # `direct` lists the shard's own peers, if the client knows any.
+        for endpoint in candidates[:MAX_DISCOVERED]:
             if endpoint != follower:
                 self._backend.spawn(partial(self._probe, pool, endpoint, leader))
 
@@ -65,5 +66,6 @@ class LeaderSearch:
         """Prefer an endpoint if the leader responds there, unless another leader has been named in the meantime."""
         with contextlib.suppress(QuorateError, OSError):
             response = await self._send(endpoint, PROBE, PEER_TIMEOUT_S)
-            if response.is_success and response.headers.get("Quorate-Peer") == leader == self._leader:
+            is_from_leader = response.is_success and response.headers.get("Quorate-Peer") == leader
+            if is_from_leader and leader == self._leader:
                 pool.prefer(endpoint)

@@ -123,10 +123,10 @@ class ShardRouter:
         whether the cluster is sharded, and which peer has stored the client's latest outbox entry.
         """
         map_version = response.headers.get(SHARD_MAP_HEADER, "")
-        # Only a success without this header suggests an unsharded cluster, because an error may come from a proxy. Once
-        # the client has a map, it keeps treating the cluster as sharded.
+        # Only the peers of a sharded cluster send this header. An error without it proves nothing, because the error
+        # may come from a proxy.
         if map_version or response.is_success:
-            self.is_sharded = bool(map_version) or self._map is not None
+            self.is_sharded = bool(map_version) or self._map is not None  # A client that has a map keeps using it.
             if map_version != self._info.version and self._backend.now() >= self._next_fetch_at:
                 self._next_fetch_at = self._backend.now() + MAP_INTERVAL_S
                 self._backend.spawn(partial(self._fetch_map, endpoint))
@@ -163,12 +163,14 @@ class ShardRouter:
         Return False if a search was not worthwhile, and otherwise True, even if no endpoint has responded.
         """
         others = [endpoint for endpoint in pool.order if endpoint != silent][:MAX_PROBES]
-        # While `is_sharded` is None, a client with only three endpoints (`silent` and two others) most likely has an
-        # unsharded cluster, so a search then needs one more endpoint.
+        if self.is_sharded is False:
+            return False
+        if silent in pool.direct:  # It is a peer of the request's own shard, whose other peers are tried next anyway.
+            return False
+        # A search saves time only among two or more endpoints. Until a peer has responded, `is_sharded` is None, and
+        # the minimum is higher, because `silent` and just two others are most likely an unsharded cluster.
         min_others = 2 if self.is_sharded else 3
-        # There is no search in an unsharded cluster, or among too few endpoints to save time. Nor is there one if the
-        # silent endpoint belongs to the request's own shard (`pool.direct`), whose other peers are tried next anyway.
-        if self.is_sharded is False or silent in pool.direct or len(others) < min_others:
+        if len(others) < min_others:
             return False
         now = self._backend.now()
         search = self._searches.get(pool)
@@ -214,8 +216,8 @@ class ShardRouter:
         # Without discovery, the map is treated as if it came through a proxy, so only configured endpoints are used.
         is_direct = self.pool.discovery_enabled and await self._discovery.is_direct(endpoint)
         if is_direct is None:
-            # It is not known yet whether the endpoint is a proxy. No peer reports this version, so a later response
-            # causes another fetch.
+            # It is not known yet whether the endpoint is a proxy, so the map must be fetched again. This placeholder
+            # differs from the version in every later response, which makes `on_response` start that fetch.
             info.version = "unverified"
         self._map = info.to_map()
         self._info = info

@@ -21,7 +21,7 @@ class ClientTls(WatchedValue[ssl.SSLContext | None]):
 
     def __init__(self, settings: ConnectionSettings, notify: Callable[[Callable[[], None]], None]) -> None:
         self._notify = notify
-        # The application may change its working directory later.
+        # Make the paths absolute, because the application may change its working directory. Unset paths stay unset.
         ca, cert, key = (name and str(Path(name).absolute()) for name in (settings.ca, settings.cert, settings.key))
         self.settings = replace(settings, ca=ca, cert=cert, key=key)
         super().__init__([Path(name) for name in (ca, cert, key) if name], self.settings.ssl_context, time.monotonic)

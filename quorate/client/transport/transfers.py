@@ -46,7 +46,8 @@ async def watch_transfer(
             if await backend.wait(ended, interval_s):
                 break
             with suppress(OSError):
-                await probe(max(interval_s, answered_at + timeout_s - backend.now()))
+                remaining_s = answered_at + timeout_s - backend.now()
+                await probe(max(interval_s, remaining_s))
                 on_progress(backend.now() - answered_at)
                 answered_at = backend.now()
     except BaseException:

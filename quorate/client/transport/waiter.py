@@ -107,7 +107,11 @@ class TaskWaiter:
             self._streams.pop(stream, None)
 
     def _merge_smallest_stream(self, ids: dict[str, None]) -> dict[str, None]:
-        """Cancel the stream with the fewest tasks and add them to `ids`, if they fit in one request."""
+        """Cancel the stream with the fewest tasks, and return its task IDs together with `ids`.
+
+        A new stream calls this method when `MAX_STREAMS` are running, to take the place of one of them. If the IDs
+        would not fit in one request, no stream is cancelled and `ids` is returned.
+        """
         smallest = min(self._streams, key=lambda stream: len(self._streams[stream]))
         if len(self._streams[smallest]) + len(ids) > MAX_IDS:
             return ids
@@ -145,9 +149,12 @@ class TaskWaiter:
         def on_lines(lines: list[bytes]) -> None:
             """Pass each ended task to its listeners, or a `NotFoundError` if the cluster does not know the task."""
             for outcome in filter(None, map(decode_wait_line, lines)):
-                if isinstance(outcome, TaskInfo) and not outcome.has_ended:
-                    continue
-                task = outcome.id if isinstance(outcome, TaskInfo) else str(outcome.problem["task"])
+                if isinstance(outcome, TaskInfo):
+                    if not outcome.has_ended:
+                        continue
+                    task = outcome.id
+                else:  # The outcome is a `NotFoundError`, whose problem details name the task.
+                    task = str(outcome.problem["task"])
                 ids.pop(task, None)
                 self._notify([task], outcome)
 
@@ -172,7 +179,8 @@ class TaskWaiter:
         for task in list(ids):
             self._listeners[task] = [listener for listener in self._listeners.get(task, ()) if listener.is_active]
             if not self._listeners[task]:
-                del self._listeners[task], ids[task]
+                del self._listeners[task]
+                del ids[task]
         return bool(ids)
 
     def _notify(self, tasks: Iterable[str], outcome: WaitOutcome) -> None:
