@@ -56,7 +56,7 @@ def decode_entry(data: bytes) -> tuple[DecodedEntry | RecoveryEntry, list[Comman
 
 
 def decode_envelope(data: bytes) -> DecodedEntry | RecoveryEntry:
-    """Decode a log entry without its commands, or raise `UndecodableError`."""
+    """Decode a log entry, but leave the commands in it as bytes. Raise `UndecodableError` if the entry is invalid."""
     # The two kinds of entry have no tag. Nearly all are batches, so an error describes the entry as one.
     try:
         return _decode_batch(data)

@@ -61,7 +61,8 @@ def set_limits(store: Store, command: SetLimits) -> None:
     store.limits.put(command.limits)
     store.bounds = command.limits  # This is a direct reference to the only record of the `limits` table.
     retention.enforce_limits(store)
-    store.timers.expect(0)  # Lower limits make tombstones and the history expire earlier.
+    # Lower limits make tombstones and the history expire earlier, so have housekeeping check the timers at once.
+    store.timers.expect(0)
 
 
 def apply_op(store: Store, op: Op, command: Command) -> Applied:
@@ -132,9 +133,10 @@ def _apply(store: Store, command: Command) -> Done:
 
 
 def _namespaces_created_in(command: Command) -> tuple[str, ...]:
-    """Return the namespace in which a command can create data, if any.
+    """Return the namespace in which a command can create data, if any, so that `check_owned` can verify its shard.
 
-    Tasks, keys and barrier arrivals are checked where they are validated, because handlers can also stage them.
+    Commands for tasks, keys and barrier arrivals are omitted. Their own validation calls `check_owned`, because
+    handlers can also stage them.
     """
     match command:
         case Acquire() | OpenVote() | SetSchedule():

@@ -57,6 +57,7 @@ class Housekeeper:
         """The queues are usually empty, and holding direct references lets `run` skip them without a function call."""
         self._jobs = list(zip(JOBS, self._queues, strict=True))
         self._untracked = [queue for job, queue in self._jobs if not job.is_tracked]
+        """The queues that `TaskTimers.quiet_until` does not cover, so that `run` checks them after every entry."""
 
     def run(self, spent: int) -> None:
         """Run the housekeeping jobs that are due, in the order of `JOBS`, until the budget of this log entry is used.
@@ -64,9 +65,9 @@ class Housekeeper:
         `spent` is the part of the budget that the entry has already used to expire sessions.
         """
         store = self._store
-        # Most entries have no housekeeping, so this is a fast path. The queues of the tracked jobs often hold timers
-        # for later, and `quiet_until` says that none of those is due yet. Any other job can have work only if its queue
-        # has items.
+        # Most entries have no housekeeping, so this is a fast path. The jobs with `is_tracked` often have timers for
+        # later in their queues, and none of those timers is due before `quiet_until`. `_untracked` holds the queues of
+        # the other jobs, which have no work if their queues are empty.
         is_quiet = store.now.elapsed < store.timers.quiet_until
         if is_quiet and not any(self._untracked):
             return
@@ -83,7 +84,8 @@ class Housekeeper:
     def next_due(self) -> tuple[int | None, int | None]:
         """Return when housekeeping next needs a log entry, in cluster monotonic time and in scheduling time.
 
-        Each time is None if no job waits for that clock. If a job has an `idle_due`, it replaces `due`.
+        Each time is None if no job waits for that clock. A job with an `idle_due` runs in any entry after its `due`
+        time, but needs an entry of its own only at the later `idle_due` time.
         """
         monotonic_ms: int | None = None
         scheduling_ms: int | None = None
@@ -144,10 +146,10 @@ def _drop_from(table: str) -> Step:
 
 
 def _remove_recent(queue: str, due: Due, step: Step) -> Job:
-    """Return a job that removes something from the replicated state once the history has it.
+    """Return a job that removes the records of recently ended tasks, such as tombstones, from the replicated state.
 
-    The removal is not urgent. It happens with the first log entry after `due`, but an idle leader waits longer before
-    it appends an entry only for that.
+    The arguments are fields of `Job`. The removal is not urgent. It happens with the first log entry after the time
+    that `due` returns, but an idle leader waits longer before it appends an entry only for that.
     """
     return Job(queue, due, step, is_cleanup=True, is_tracked=True, idle_due=partial(tombstones.when_idle, due))
 
@@ -155,9 +157,11 @@ def _remove_recent(queue: str, due: Due, step: Step) -> Job:
 def _expire_history(pool: str, *, is_failure: bool) -> tuple[Job, Job]:
     """Return the jobs that release the blobs and the capacity of the expired rows in a pool of the history.
 
-    `pool` is the attribute name of the pool in the indexes, and must agree with `is_failure`. The first job drops the
-    references of expired rows to blobs. The second removes those rows from the counts that the limits of the history
-    apply to.
+    The first job drops the references of expired rows to blobs. The second removes those rows from the counts that the
+    limits of the history apply to.
+
+    Both arguments must select the same pool. `pool` is its name in the attribute path from `Store` to each job's queue,
+    and `is_failure` says whether it is the pool of the failed tasks.
     """
     blobs_due = partial(blobs.next_release, is_failure)
     blobs_step = partial(blobs.release, is_failure)

@@ -162,7 +162,7 @@ class StateMachine:
             if batch.expiry is not None:
                 expiry_steps = leases.expire(store, batch.expiry)
             self._apply_ops(batch.ops, commands)
-        else:
+        else:  # A `RecoveryEntry` has no commands. It raises the fencing tokens and versions above the old cluster's.
             start_recovered_cluster(store, batch)
 
         self._housekeeper.run(expiry_steps)
@@ -179,7 +179,8 @@ class StateMachine:
         self.claimable.update()
         store.end_entry()
         if not store.is_routine:
-            self.defaults_index = index  # Any command other than the frequent ones may have changed the defaults.
+            # A command not in `dispatch.ROUTINE` may have changed the task defaults, which workers cache by this index.
+            self.defaults_index = index
         self._publish()
         return store.output
 
@@ -205,7 +206,7 @@ class StateMachine:
         self._dedup.flush()
 
     def _publish(self) -> None:
-        """Copy the counters and sizes into plain attributes, which every step of a peer reads. See `StateCounters`."""
+        """Copy the counters and sizes into plain attributes, which the peer reads very often. See `StateCounters`."""
         store = self._store
         now = self._store.now
         self.index = now.index
@@ -243,7 +244,8 @@ class StateMachine:
         """
         now = self._store.now
         old = now.adjustments
-        self._store.timers.expect(0)  # The expiry of the history depends on the adjustments.
+        # Make housekeeping check the timers at once, because the expiry of the history depends on the adjustments.
+        self._store.timers.expect(0)
         now.adjustments = msgspec.structs.replace(new, downtime_ms=max(old.downtime_ms, new.downtime_ms))
         if old.setback_ms and not new.setback_ms and stamp < now.stamp:
             # The clocks have stayed behind for so long that the leader ends the setback and moves the timestamps back

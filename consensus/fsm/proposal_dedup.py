@@ -101,6 +101,7 @@ class ProposalDedup:
         """
         self._store.proposers.touch(cache.record.peer)
         cache.record.floor = floor
+        # Each item of `batches` is the highest operation number in one record, and the key of that record.
         while cache.batches and cache.batches[0][0] < floor:
             _, key = cache.batches.popleft()
             for number, _ in self._store.proposal_results.drop(key).results:

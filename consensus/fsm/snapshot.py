@@ -133,7 +133,11 @@ class StoreLoader:
             raise CorruptStateError(f"cannot decode a snapshot chunk of {len(data)} bytes: {error}") from error
 
     def verified_store(self) -> Store:
-        """Verify the record counts and hash, and return the store. Raise CorruptStateError on a mismatch."""
+        """Verify the loaded records, complete the indexes that need all of them, and return the store.
+
+        Raise `CorruptStateError` if the snapshot is incomplete, if the record counts or the hash differ from its
+        header, or if its feature level is too new for this release.
+        """
         header = self._header
         store = self.store
         if header is None:

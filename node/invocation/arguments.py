@@ -182,6 +182,9 @@ def _decode_arguments(
     annotation receives that type. No tag describes a class such as a dataclass. If a result has one, the references are
     filled a second time with the objects themselves, and `restore_results` puts those into the arguments that no
     annotation has converted.
+
+    `find_handler` looks up the handler that has produced a result, whose return annotation gives the result's type.
+    `read`, if given, replaces the default conversion of each argument.
     """
     converter = handler.converter
     references = None
@@ -226,7 +229,7 @@ class _References:
 
     def __init__(self, attempt: Attempt, typed: dict[str, Any], decode: Callable[[bytes], Any]) -> None:
         self.needs_annotations = False
-        """Whether a result was left in its JSON form, because it has a type that no tag describes."""
+        """Whether `fill` has left a result in its JSON form, because it could not represent the typed value."""
         self.typed = typed
         """The results as values of their annotated types, by task ID. It lacks those whose types are unknown here."""
         self._attempt = attempt
@@ -335,10 +338,10 @@ def _convert_result(value: object, handler: Handler, context: Context) -> Any:
 
 
 def _list_validated(handler: Handler, context: Context) -> set[bytes]:
-    """Return the digests of the values that validators have accepted.
+    """Return the digests of the values that validators have already accepted, and must not reject in the result.
 
-    A workflow has collected them while it converted its recorded values. For a task, the values are its arguments.
-    They are encoded again here only for the side effect, which adds their digests to `restoration.validated`.
+    A workflow has collected the digests while it converted its recorded values. For any other task, the accepted values
+    are its recorded arguments. Encoding those again adds their digests to `restoration.validated` as a side effect.
     """
     if handler.is_workflow and context.workflow is not None:
         return context.workflow.validated

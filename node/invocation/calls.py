@@ -326,6 +326,7 @@ async def await_until_stopped(awaitable: Awaitable[Any], context: Context) -> An
     task = asyncio.current_task()
 
     def cancel() -> None:
+        """Cancel the asyncio task, unless the wait has ended (`task` is None) or the handler is already interrupted."""
         with context.notifier.lock:
             # A second exception would disturb the handler's cleanup.
             if task is not None and not context.notifier.is_interrupted:
@@ -421,6 +422,7 @@ def log_failure(context: Context, error: TaskError, exception: BaseException | N
     # An application's log filter or handler can raise anything, and must not change the attempt's outcome.
     with contextlib.suppress(Exception):
         log.error(FAILURE_MESSAGE, context.attempt, context.handler, error.type, exc_info=exception)
-        # Since version 3, Sentry's SDK ignores log records by default. It drops this exception if it has just seen it.
+        # Since version 3, Sentry's SDK ignores log records by default, so report the exception directly. If the SDK has
+        # already captured the exception, it drops the duplicate.
         if (sentry := sys.modules.get("sentry_sdk")) is not None:
             sentry.capture_exception(exception)

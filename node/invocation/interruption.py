@@ -108,9 +108,9 @@ def grace_s(context: Context) -> float:
 def find_silence_limit_s(attempt: Attempt, step_timeout_ms: int) -> float:
     """Return how long after its latest write the attempt of a workflow counts as hung.
 
-    Each write restarts the attempt's timeout, which a step with a longer timeout extends. A step may start up to
-    `STEP_START_SLACK_MS` after the write, and the worker needs `STEP_CHECK_S` to notice that it is due. With both
-    margins, the step times out before the whole attempt does.
+    Each journal write restarts the attempt's timeout. `step_timeout_ms` is the longest timeout of the unfinished steps.
+    A step may start up to `STEP_START_SLACK_MS` after the write, and the worker needs `STEP_CHECK_S` to notice that the
+    step has timed out. With both margins, the step times out before the whole attempt does.
     """
     return (max(attempt.timeout_ms, step_timeout_ms) + STEP_START_SLACK_MS) / 1000 + STEP_CHECK_S
 
@@ -282,7 +282,7 @@ class Interruption:
                 self._send_to_thread(thread, frames)
 
     def _send_to_thread(self, thread: int, frames: Sequence[FrameType]) -> None:
-        """Raise `Interrupted` in another thread, unless that has moved on from `frames` or is already interrupted.
+        """Raise `Interrupted` in another thread, unless the thread has left `frames` or is already interrupted.
 
         If the thread is waiting for a subprocess, that process is terminated, so that the exception can arrive.
         """
@@ -305,6 +305,7 @@ class Interruption:
             self._announce()
             if _raise_if_still_in(loop_thread, frames[-1]):
                 self._interrupted_children.add(frames[0])
+                # The exception cannot reach a thread while it waits for a subprocess.
                 _terminate_awaited_process(frames)
 
     def _throw_into_greenlet(self) -> None:
@@ -378,7 +379,8 @@ def _terminate_awaited_process(frames: Sequence[FrameType]) -> None:
 def _raise_if_still_in(thread: int, frame: FrameType) -> bool:
     """Send `Interrupted` to a thread if `frame` is still its innermost one, and return whether it was sent.
 
-    The iterators perform the check and the call in C, so the interpreter cannot switch threads between them.
+    The iterators perform the check and the call in C, so the interpreter cannot switch threads between them. The
+    garbage collector is paused meanwhile, because it can run arbitrary Python code.
     """
     # This is: if sys._current_frames().get(thread) is frame: PyThreadState_SetAsyncExc(thread, Interrupted)
     innermost = map(operator.methodcaller("get", thread), map(operator.call, [sys._current_frames]))

@@ -76,6 +76,8 @@ def capture_log_records() -> None:
     A handler on the root logger would miss loggers that do not propagate, would be removed by `dictConfig` and would
     disable `basicConfig`. Like error trackers, this function therefore wraps `Logger.callHandlers`. It copies a record
     after the handlers, so that changes by the application's filters, such as redaction, apply.
+
+    This function also wraps `Logger.handle`, to drop the records that a workflow repeats during a replay.
     """
     handle = logging.Logger.handle
     call_handlers = logging.Logger.callHandlers
@@ -160,7 +162,10 @@ class LineBuffer:
             hook()
 
     def finish_line(self, context: Context) -> None:
-        """Pass on an attempt's unfinished lines. One that may belong to another namespace stays out of its log."""
+        """Pass on the text that an attempt has written after its last newline.
+
+        Text stays out of the attempt's log if its thread or asyncio task may have been working for another namespace.
+        """
         if not self.unfinished:
             return
         # The flag in the key says whether the text may appear in the attempt's log.
@@ -266,6 +271,7 @@ def capture_printed_lines(formatter: logging.Formatter) -> None:
             _line_buffers[name] = replacement.lines
             # A forked child would otherwise repeat the parent's unfinished lines.
             register_at_fork(after_in_child=replacement.lines.unfinished.clear)
+            # It would also wait forever for the buffer's lock if another thread was writing during the fork.
             register_at_fork(after_in_child=functools.partial(_reset_buffer, replacement))
         # The original stream needs the reset too, because a log handler or the application may still write to it.
         register_at_fork(after_in_child=functools.partial(_reset_buffer, original))

@@ -173,8 +173,10 @@ class ChildHandle(_HandleInBody):
         return TaskCancelledError(self.id, "") if outcome.result is None else None
 
     def result(self, timeout: Duration | None = None) -> Any:
+        """Wait for the call to end. Raise its error, or return its result converted to the annotated type."""
         if (error := self.exception(timeout)) is not None:
             raise error
+        # The conversion runs outside the body, so that its errors end the attempt instead of reaching the function.
         is_replaying = self._workflow.is_replaying  # Read it now, because it is false in the block below.
         with self._workflow.outside_body():
             return self._workflow.values.read_result(self._call, self._converter, is_replaying=is_replaying)
@@ -263,7 +265,7 @@ class Body:
         self.coroutines: weakref.WeakSet[Coroutine[Any, Any, Any]] = weakref.WeakSet()
         """The coroutines of calls. An unwinding closes them, so that Python does not warn about a missing `await`."""
         self._last_coroutine: tuple[int, str] | None = None
-        """The identity and description of the latest call, until it is awaited or the function has kept it."""
+        """The `id` of the latest call's coroutine and a description of the call, to report a missing `await`."""
         self._unawaited_call = ""
         """Describes a call whose coroutine the function has discarded, until `check_awaited` raises the error."""
         self._polls: Counter[str] = Counter()
@@ -276,8 +278,8 @@ class Body:
     def find_generator(self, kind: Literal["random", "uuid"]) -> Random:
         """Return the generator behind `Context.random` or `Context.uuid`, which repeats its values in every replay."""
         if not self.is_in_body or find_restoration() is not None:
-            # A value is being converted, so the caller is the default factory of a field. Its value is recorded, so a
-            # replay does not call it again, and it must not advance the body's own sequence.
+            # The caller is not the body, but the default factory of a field in a value that is being converted. A
+            # replay uses the recorded result instead of calling the factory, so the body's sequence must not advance.
             return SystemRandom()
         if kind not in self._streams:
             self._streams[kind] = RandomStream(self.replay, kind)
@@ -342,7 +344,10 @@ class Body:
         self.execution.report.loop = self.loop
 
     def check_active(self) -> None:
-        """Raise an exception unless the caller may perform a durable operation now."""
+        """Raise an exception unless the caller may perform a durable operation now.
+
+        A step may not, and neither may another thread or a function that has ended or is unwinding.
+        """
         reject_step()
         if threading.get_ident() != self.execution.thread:
             raise RuntimeError(
@@ -373,6 +378,7 @@ class Body:
         self._polls.clear()  # The function really waits, so its earlier polls were no busy wait.
         self.is_blocking = is_blocking
         with self.outside_body():
+            # Detect a divergence in the random values or error attributes that the function has read.
             self.check_reads()
             while (wait := self.execution.work()) is not None:
                 if not is_blocking:
@@ -456,6 +462,8 @@ class Body:
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
             if change:
                 self.diverge(DivergenceError(f"{describe_call(call.record)} failed with {error.type}, but {change}"))
+        # The recorded error lacks any attribute that a deploy has since added to its class. The callback notes each
+        # failed read of such an attribute, so that it can be reported as a divergence.
         return make_task_error(call.id, fields, functools.partial(self._note_new_attribute, call))
 
     def _keep_first_wording(self, call: Call, error: TaskError) -> TaskError:
@@ -564,7 +572,7 @@ class Body:
                 timer = self._start_timer(due_ms)
                 self.block(trigger, timer)
             if not trigger.has_fired:
-                self.count_poll(problem)  # A loop with a timeout of 0 never blocks.
+                self.count_poll(problem)  # This raises if the body keeps polling with a timeout of 0 and never blocks.
                 raise TimeoutError(f"{problem} within {seconds:g} s")
 
         try:
@@ -577,6 +585,7 @@ class Body:
         """Request a timer. It belongs to the open sagas, so a retry that runs one of them again discards it."""
         self.check_active()
         self.check_awaited()
+        # If the timer is a reaction to an exception that later fails the workflow, a retry needs to know that.
         self._note_handled_error()
         timer = self.replay.calls.start_timer(due_ms, find_source_line())
         for saga in SAGAS.get():
@@ -662,7 +671,10 @@ class Body:
     def _request(
         self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
     ) -> Call:
-        """Request a call, and register it with the open sagas and the running branch."""
+        """Request a call, and register it with the open sagas and the running branch.
+
+        `line` is the place in the body's source code that makes the call.
+        """
         self.check_active()
         # An ending does not cancel a branch in the middle of its cleanup. Once the cleanup is over, the branch gets its
         # `CancelledError` here instead of starting new work. A compensation is still allowed.
@@ -672,6 +684,7 @@ class Body:
             call = self.replay.calls.request(kind, name, arguments, line, compensates=compensates)
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
+        # The origin identifies the requesting branch, which decides whether the call must wait for a cancelled step.
         call.origin = None if self.branch is None else self.branch.origin
         for saga in SAGAS.get():
             saga.block.add(call)  # A retry that runs the saga again discards these calls.
@@ -702,6 +715,8 @@ class Body:
         result is too large. The steps and timers that the journal does not have yet are removed from the write buffer.
         """
         chain = [] if exception is None else list(_walk_errors(exception, set()))
+        # `causes` are the calls whose errors have led to the exception. `handled_at` has the request counts at which
+        # the code first handled the errors in the chain. The replay uses both to find where the failure began.
         causes = [cause for error in chain for cause in _find_causes(error, self.replay.timers.last_expired)]
         handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
         raised = self.replay.describe_failure(set(causes), handled_at, self._read_random_marks())
@@ -732,7 +747,11 @@ class Body:
         return self._start_and_block(start)
 
     def _create_coroutine(self, name: str, start: Callable[[], ChildHandle]) -> Any:
-        """Return a coroutine that requests a call and awaits it. Track it, to detect a missing `await`."""
+        """Return a coroutine that requests a call and awaits its result.
+
+        `_last_coroutine` lets `on_unawaited` detect a missing `await`. The weak set `coroutines` lets an unwinding
+        close the coroutine, so that Python does not warn about it.
+        """
         coroutine: Any = self._start_and_await(start)
         # Only the `id` is kept, because a reference would keep Python from freeing a discarded coroutine.
         self._last_coroutine = id(coroutine), f"{name} at {find_source_line()}"
@@ -830,6 +849,11 @@ class Body:
     def signal_with_start(
         self, request: Mapping[str, Any], signal: SignalDefinition | str, value: Any
     ) -> ExternalHandle:
+        """Signal the workflow that has the unique key of the submission `request`, and return a handle for it.
+
+        If no unfinished workflow has that key, `request` starts one. The signal needs no idempotency key, because a
+        body sends it exactly once.
+        """
         self.require_sync("`f.signal_with_start(...)`", "`await f.asignal_with_start(...)`")
         recipient = self._describe_start(request)
         return self.open_handle(self.send_signal(recipient, signal, value, key=""))
@@ -853,6 +877,7 @@ class Body:
         self.check_active()
         self.check_awaited()
         line = find_source_line()
+        # A manual retry must know whether this call only reacts to an exception, as in an `except` block.
         handles_error = self._note_handled_error()
 
         def start() -> ChildHandle:
@@ -885,7 +910,11 @@ class Body:
         return self.replay.messages.peek(signal.name) is not None
 
     def _find_signal(self, signal: SignalDefinition) -> list[Any]:
-        """Return a list with the next value of a signal, or an empty one. Skip the values that do not convert."""
+        """Return a list with the next value of a signal, which stays unread, or an empty list if there is none.
+
+        The result is a list because None is a valid value. Values that do not convert to the signal's type are skipped.
+        This may block while the next value moves from the backlog to the journal.
+        """
         if not self._has_unread(signal):
             return []
         with self.outside_body():
@@ -921,14 +950,15 @@ class Body:
             data = converter.encode_result(value, trusts_records=True)
         with self.outside_body():
             stored, size = self.values.store_reply(position, data)
-        # This is raised outside the block above so that the function receives the error.
+        # An error inside `outside_body` would end the attempt. This one is raised here so the function can catch it.
         if size > REPLY_MAX_BYTES:
             raise ValueError(f"the reply to {converter.name} has {size:,} bytes; the limit is {REPLY_MAX_BYTES:,}")
         self.answer(Replied(position, stored))
 
     def answer(self, answer: Replied) -> None:
-        """Record a reply or a rejection whose value is already in its stored form."""
+        """Record the reply to an update, or its rejection. The value must already be in its stored form."""
         self.check_active()
+        # If the body answers while it handles an exception, a retry must know that the answer came after the exception.
         self._note_handled_error()
         try:
             self.replay.messages.reply(answer)
@@ -986,7 +1016,10 @@ class Body:
             yield item
 
     def _start_race(self, items: Iterable[Any]) -> Race:
-        """Return a `Race` that reports the items of `quorate.as_completed` in the order in which they complete."""
+        """Return a `Race` that reports the items of `quorate.as_completed` in the order in which they complete.
+
+        In an async body, the caller has already wrapped each coroutine in an asyncio task.
+        """
         race = Race(self.replay, self._has_unread, self._find_signal)
         for item in items:
             if isinstance(item, ChildHandle):
@@ -1011,9 +1044,11 @@ class Body:
         """Open a saga, which collects the calls and branches that the current branch and its descendants start."""
         self.check_active()
         block = self.replay.sagas.enter(self.replay.calls.request_count)
-        for stream in self._streams.values():
-            stream.follow_seed()  # A saga that a retry runs again may need new random values.
-        # `plan_rewind` uses these marks to tell whether the code has drawn random values since the saga began.
+        # `sagas.enter` may have changed the seed, so that a saga that a manual retry runs again gets new random values.
+        for generator in self._streams.values():
+            generator.follow_seed()
+        # A mark is how far a generator has advanced. `plan_rewind` compares these marks with those at the failure, to
+        # tell whether the code has drawn random values since the saga began.
         block.random_marks = self._read_random_marks()
         saga = OpenSaga([], block)
         SAGAS.set((*SAGAS.get(), saga))
@@ -1030,7 +1065,8 @@ class Body:
         # Neither an unwinding nor a restart is a failure, although both arrive as exceptions.
         if raised is None or not self.is_active or find_restart(raised):
             return
-        # An error that an object of another event loop has caused holds the workflow, and must start no compensation.
+        # Hold the workflow if asyncio has raised the error because the body used an object of another event loop.
+        # Such an error depends on the process and not on the journal, so it must start no compensation.
         self.check_error(raised)
         # The request count tells a retry which later calls were only a reaction to this exception.
         vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
@@ -1125,7 +1161,7 @@ def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException
     """
     seen.add(id(error))
     yield error
-    if _find_causes(error, None):
+    if _find_causes(error, None):  # This is the error of a call.
         return
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     for cause in (*members, error.__cause__ or error.__context__):

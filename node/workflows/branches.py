@@ -120,6 +120,7 @@ class Branch(asyncio.Task[Any]):
             self._handled_cancellations = self.cancelling()
             self._cancel_error = None
         if not (self.is_cleaning_up or self._is_part_of_cleanup):
+            # No cleanup is in progress, so an ending may cancel the branches and calls that an earlier one has started.
             self.cleanup.clear()
 
     def add(self, started: "Branch | Call") -> None:
@@ -302,7 +303,9 @@ class Branches:
     def end(self, scope: Collection[object], calls: Iterable[Call], *, spares_children: bool = False) -> Trigger:
         """Start to end the branches in `scope`. Return a trigger that fires when they have ended.
 
-        The `calls` are cancelled together with the branches. If no branch is left, the caller must cancel them.
+        Items of `scope` that are not branches are ignored. The children and steps among `calls` are cancelled together
+        with the branches, except for compensations and the calls of a cleanup. If `scope` has no branch to end, no call
+        is cancelled either.
 
         With `spares_children`, the child tasks that the branches await keep running. The calling branch is never
         cancelled. Nothing happens until the loop calls `advance`.
@@ -323,7 +326,9 @@ class Branches:
         if not is_idle and self._busy_callbacks < BUSY_CALLBACKS_MAX:
             return False
         self._busy_callbacks = 0
-        self.guarded.clear()  # asyncio has passed on the previous cancellations by now.
+        # The `guarded` branches ignore the cancellations that asyncio passes on from the branches that were stopped
+        # last. Those have all been passed on by now.
+        self.guarded.clear()
         for ending in tuple(self._endings):
             if self._advance_ending(ending):
                 return True
@@ -333,7 +338,7 @@ class Branches:
         # deadlocked, for example on each other's locks, so their cleanups are cancelled too. The ending with the fewest
         # branches goes first, because it may be nested in the others.
         innermost = min(self._endings, key=lambda ending: len(ending.list_branches()))
-        innermost.deadlocks += 1
+        innermost.deadlocks += 1  # At `DEADLOCKS_MAX`, the ending completes without waiting for its branches.
         branches = innermost.list_branches()
         self._stop(targets=branches, guarded=branches)
         return True
@@ -341,12 +346,15 @@ class Branches:
     def _advance_ending(self, ending: _Ending) -> bool:
         """Complete an ending that has no branch left, or else stop those of its branches that are not cleaning up.
 
-        A branch that is cleaning up is marked with `is_stop_due`, and a later call stops it. The branches and calls
-        that a cleanup in progress has started are left alone, and so are compensations. Return whether the ending has
-        completed or has stopped a branch.
+        The children and steps in `ending.calls` are cancelled too, except for compensations. A branch that is cleaning
+        up is marked with `is_stop_due`, and is stopped when the ending advances after that cleanup. The branches and
+        calls that a cleanup in progress has started are left alone.
+
+        Return whether the ending has completed or has stopped a branch.
         """
         branches = ending.list_branches()
-        # Branches that have survived this many cancellations of their cleanup are abandoned.
+        # `deadlocks` counts how often the ending has cancelled cleanups that nothing could wake. At the limit, it stops
+        # waiting for the branches that are left.
         if not branches or ending.deadlocks >= DEADLOCKS_MAX:
             self._endings.remove(ending)
             ending.ended.fire(1)  # Any positive position marks a trigger as fired, and nothing reads this one.
@@ -367,7 +375,9 @@ class Branches:
     def _stop(self, targets: list[Branch], guarded: list[Branch], *, spares_children: bool = False) -> None:
         """Cancel the `targets` for an ending. With `spares_children`, the child tasks that they await keep running.
 
-        asyncio passes each cancellation on to the branches that the target awaits. The `guarded` branches ignore that.
+        asyncio passes each cancellation on to the branches that the target awaits. The `guarded` branches ignore that
+        copy, because the ending stops them directly, and a second cancellation would interrupt their cleanup.
+        `Branch.cancel` reads `self.stopping` to learn from which target a copy comes.
         """
         if not targets:
             return
@@ -388,7 +398,7 @@ def _is_in_asyncio(frame: FrameType) -> bool:
 
 
 def _is_kept_by_asyncio(error: BaseException | None) -> bool:
-    """Return whether asyncio itself has caught a `CancelledError`, and the branch is not done with it yet.
+    """Return whether asyncio itself has caught `error`, a branch's `CancelledError`, and its cleanup continues.
 
     A `TaskGroup` catches the cancellation of its owner and waits for its tasks. It then raises the cancellation again
     or, if one of the tasks has failed, raises that error in its place. The branch counts as cleaning up both during
@@ -424,7 +434,7 @@ def _find_cleanup_work(branches: Iterable[Branch]) -> set[Branch | Call]:
     while stack:
         started = stack.pop()
         if isinstance(started, Branch) and started not in found:
-            stack += started.cleanup
+            stack += started.cleanup  # For a branch that a cleanup has started, this lists everything that it starts.
         found.add(started)
     return found
 

@@ -204,7 +204,7 @@ def check_arguments(handler: Handler, context: Context) -> str:
 
 
 def check_known_arguments(handler: Handler, context: Context) -> str:
-    """Like `check_arguments`, but for a task that still waits for the results of other tasks.
+    """Return why a handler would not accept the arguments of a task that waits for other tasks' results, or "".
 
     An argument that may refer to such a result is not converted, because its value is not known yet.
     """

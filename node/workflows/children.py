@@ -126,7 +126,8 @@ def _stage(call: Call, buffer: EffectBuffer) -> list[Ended]:
     buffer.exceeded = None  # The buffer sets this to the error that it raises if this child exceeds a limit.
     try:
         isolate_variables(call.payload.variables).run(buffer.add_request, call.payload.request, call.id)
-    # The checks depend on the cluster's state and on middleware, so a replay must find their result in the journal.
+    # Whether `add_request` accepts the child depends on the cluster's state and on the submit middleware, which may
+    # differ in a replay. Any error therefore becomes the child's outcome, which the journal records.
     except Exception as error:  # noqa: BLE001
         return [_reject(call, to_task_error(error), is_limit=error is buffer.exceeded)]
     return []

@@ -55,6 +55,7 @@ class WaitWatch:
         self.interference = ""
         """Describes the first wait that code outside the workflow has ended. The body must not run again."""
         self._body = body
+        """Compared by identity with the creator of a lock, event or queue, to tell whether this body has created it."""
         self._subjects = weakref.WeakKeyDictionary[asyncio.Future[Any], str]()
         """The primitive and the place for which each future was created."""
         self._shared: dict[asyncio.Future[Any], None] = {}

@@ -103,10 +103,10 @@ class Driver:
         self.forces_replay = False
         """Whether to end the attempt without caching once a step's outcome is recorded and no step is running.
 
-        Only the fixture and the simulator set it. The replay that follows exposes code that is not deterministic.
+        Only the workers of `quorate.testing` set it. The replay that follows exposes code that is not deterministic.
         """
         self.wanted_signal = ""
-        """The signal for whose backlog the function waits in the middle of its code, if any."""
+        """The name of the signal that must move from the backlog to the journal before the body can continue, or ""."""
         self.final_write: FinalWrite | None = None
         """What the function has left to be written together with its result."""
         self.missing_child: Ended | None = None
@@ -169,11 +169,12 @@ class Driver:
             case StepTimedOut(call, stack):
                 self.steps.on_timed_out(call, stack)
             case StepRejected(call, error):
+                # The step has changed a variable of the body, so it fails without a retry.
                 self._has_rejected_step = True  # `_decide` then forces a replay, which restores the variable.
                 self.steps.on_ended(call, Failed(error, retry_override="fail"))
 
     def on_function_ended(self, records: Sequence[Record], *, has_result: bool) -> None:
-        """Begin to write what the function has left behind, and discard the outcomes of its running steps.
+        """Keep the function's last `records` for a later write, and discard the outcomes of its running steps.
 
         After a failure or a cancellation, `records` has the `Raised` record. The queued children are then dropped, and
         only the detached tasks are still submitted. After a return or a restart, `records` is empty, and `has_result`
@@ -320,7 +321,8 @@ class Driver:
         - A cancellation has arrived while children were waiting for capacity. This drops those children and sets
           `has_dropped_children`. If the function has returned, the caller then cancels the workflow.
         """
-        self._replay.finish("")  # Skip the entries that have arrived since the function ended.
+        # Skip the entries that have arrived since the function ended. The argument only words a divergence error.
+        self._replay.finish("")
         # Children that wait for capacity would otherwise hide a cancellation, and the total timeout, indefinitely.
         if self._calls.queued_children and self.children.is_waiting and self._replay.has_cancellation_from(position=0):
             self.has_dropped_children |= self._calls.drop_attached_children()
@@ -344,9 +346,11 @@ class Driver:
         """
         buffered = self._write_buffer.records  # This is the buffer itself, so it reflects `drop_call_records` below.
         needed_room = sum([not isinstance(record, Observed) for record in buffered])  # `Observed` needs no room.
+        # `room` is the number of further calls that the journal accepts before it is full.
         if self.journal.page.room < needed_room:
             self._write_buffer.drop_call_records()  # Only steps and timers that were never waited for are lost.
         if not final_records:  # The function has returned or restarted.
+            # The cluster must first learn which children the function has ignored, to show their failures to operators.
             if action := self._report_ignored():
                 return action
             if not self._has_unreported_changes():
@@ -394,7 +398,7 @@ class Driver:
     # --- Why the attempt waits ---
 
     def _await_async_steps(self, blocker: Blocker | None) -> Action:
-        """Wait for a running step, but no longer than until a timer, a delayed call or a report is due."""
+        """Wait for a running step, but no longer than until a timer, a delayed call or a journal write is due."""
         delays_ms = []
         if blocker is not Blocker.JOURNAL_FULL:  # A full journal has no room for a tick or a call.
             queued = itertools.chain(self._calls.queued_children, self._calls.queued_external)
@@ -441,7 +445,7 @@ class Driver:
         if wake_at_ms is None and not hold:
             # No timer will wake the function, so it may be part of a deadlock: it may wait for a child that needs a
             # throttle which this workflow holds. The cluster detects that from the children that are reported here.
-            # None is reported if the function also waits for a signal, because the signal could still wake it.
+            # No child is reported if the function also waits for a signal, because the signal could still wake it.
             children = set() if self._replay.messages.list_awaited() else self._calls.find_awaited_children()
             awaited = encode_subset(children, self._replay.recorded.unfinished_children)
         outcome = Suspend(self.journal.report(), wake_at_ms, reason[:1_000], hold, awaited_children=awaited)

@@ -88,7 +88,11 @@ class RecordedEncodings:
         """The records of each parameter, by the names of its converter and argument. They are loaded on first use."""
 
     def stabilize(self, converter: Converter, arguments: Any) -> Any:
-        """Return the JSON arguments of a call as the first run encoded them. Record those of a new call."""
+        """Return a copy of a call's JSON arguments that is the same in every replay.
+
+        Each argument that the application encodes is replaced with the journal's encoding of the same value. If the
+        journal has none that is still unused, the current encoding is kept and recorded.
+        """
         stable = copy.deepcopy(arguments)
         for argument in converter.locate_custom_arguments(stable):
             argument.container[argument.key] = self._claim(f"{converter.name} {argument.name}", argument)

@@ -99,6 +99,7 @@ class Execution:
         self.replay = Replay(context.task)
         self.report = BodyReport()
         self.values = context.open_values()
+        # The values that the function loads count towards the estimate of this execution's memory.
         self.values.is_measured = True
         self.driver = Driver(self.replay, context, self.report)
         self.outcome: AttemptOutcome | None = None
@@ -172,7 +173,10 @@ class Execution:
         return isinstance(action, Send)
 
     def resume(self) -> None:
-        """Continue a parked execution, whose context has begun the next attempt."""
+        """Continue a parked execution with a new driver, and discard the events left from the previous attempt.
+
+        The caller must already have switched `self.context` to the next attempt.
+        """
         self.driver = Driver(self.replay, self.context, self.report)
         self.values.attach(self.context.blob_files, self.context.channel.call)
         self._inbox.clear()
@@ -214,7 +218,8 @@ class Execution:
 
         A parked execution waits without a limit. If the attempt ends or the execution is evicted, raise `Unwind`.
         """
-        if self._has_body_run:  # The body may assign its own variables, and no running step must be blamed for that.
+        # `_watch` detects a running step that changes a variable of the body. The body's own changes are allowed.
+        if self._has_body_run:
             self._watch.accept_changes()
         while not (self._is_parked or self._is_evicted):
             if self._close_middleware is None:  # The execution has just been resumed for a new attempt.
@@ -260,7 +265,7 @@ class Execution:
     def stop_steps(self) -> Generator[Wait, None, None]:
         """Clean up after the function has ended: cancel the steps that are still running, and wait for them."""
         self._unwinder.close()  # This restores the thread's trace function, if an unwinding has replaced it.
-        self._watch = VariableWatch()  # The variables of the body no longer matter.
+        self._watch = VariableWatch()  # An empty watch: it no longer matters if a step changes a variable of the body.
         self._cancel_steps(list(self._steps))
         while self._steps and not self._is_evicted:
             if not self._inbox:
@@ -286,7 +291,7 @@ class Execution:
     def _handle_events(self) -> None:
         """Pass the posted events to the driver, and stop tracking the steps that have ended.
 
-        If a step has assigned a variable of the body, it is failed first, so that the driver ignores its own outcome.
+        A step that has assigned a variable of the body is failed first, so that the driver ignores the step's outcome.
         """
         # The variables are checked after the events are taken, so that the check covers every step that has ended.
         events = [self._inbox.popleft() for _ in range(len(self._inbox))]
@@ -351,7 +356,7 @@ class Execution:
         """Enter the attempt's middleware, and return the context variables as the middleware has set them.
 
         The middleware does not share its variables with the body, because a cached function outlives the attempt.
-        `run` gives the body a copy of those of the execution's first attempt.
+        Instead, the body keeps a copy of the variables that this method returns for the execution's first attempt.
         """
         variables = self._worker_variables.copy()
         stack = contextlib.ExitStack()

@@ -63,14 +63,17 @@ class ExternalCaller:
         """
 
     def start(self) -> Action | None:
-        """Stage the oldest call, or return None if it has to wait. A cancelled call never waits."""
+        """Return the action that looks up the target of the oldest call, or None if the call has to wait.
+
+        A cancelled call never waits. If the buffered records do not fit in one write, the action writes some of them
+        instead, because the record of the call must not overtake them.
+        """
         call = self._replay.calls.queued_external[0]
         if not call.is_cancelled and (self.delayed_until_ms or 0) > self._journal.now_ms:
             return None
         self.delayed_until_ms = None
         if not call.is_cancelled and self._may_target_queued_task(call):
             return None  # The target must be submitted first, or the lookup would not find it.
-        # The record of the call must not overtake the buffered ones.
         return StageExternal(call) if self._journal.can_write_all else self._journal.write()
 
     def _may_target_queued_task(self, call: Call) -> bool:
@@ -83,7 +86,11 @@ class ExternalCaller:
         return any(child.record.kind == "detached" and child.number < call.number for child in queued)
 
     def on_staged(self, staged: ExternalStaged) -> None:
-        """Write the oldest call together with its outcome and its signal, unless it has to wait."""
+        """Write the oldest call together with the outcome and the signal that `stage_external` has prepared for it.
+
+        A `Refused` outcome is a temporary fault, so the call stays queued and is tried again later. A permanent error
+        arrives as an `Ended` outcome, and is written like a result.
+        """
         if isinstance(staged.outcome, Refused):
             self._delay(staged.outcome.detail)
             return
@@ -104,7 +111,7 @@ class ExternalCaller:
             # The target has ended since the lookup. The call stays queued for another lookup, because a new run may
             # have its key by now. A second rejection for the same task is final.
             self._ended_target = signal.task
-        else:
+        else:  # The rejection is final, so another write records it as the outcome of the call.
             self.on_staged(_reject(self._replay.calls.queued_external[0], rejection))
 
     def _delay(self, reason: str) -> None:
@@ -130,7 +137,10 @@ def stage_external(call: Call, context: Context) -> ExternalStaged:
 
 
 def _stage(call: Call, context: Context) -> ExternalStaged:
-    """Stage a lookup or a plain signal, with the checks that the request of a client would get."""
+    """Find the target of a lookup or signal, and return the outcome to record and the signal to deliver, if any.
+
+    The call gets the same checks as the request of a client. `_stage_with_start` handles a signal with start.
+    """
     from quorate.node.admission.tasks import encode_signal  # Imported lazily to keep worker startup fast.
 
     payload: ExternalPayload = call.payload

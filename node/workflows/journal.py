@@ -68,6 +68,7 @@ class JournalClient:
         self.page = self._context.assignment.journal or JournalPage((), 0, 0)
         """The latest state of the journal that the peer has reported."""
         self.request: Request | None = None
+        """The request that is in flight or waits to be sent again."""
         self.must_flush = False
         """Whether the write buffer must be written before the function sees another entry."""
         self.writes = 0
@@ -85,6 +86,7 @@ class JournalClient:
         """Set when the attempt can no longer use the journal."""
         self._lag_ms = 0
         """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
+        # Tell the replay which published values the earlier attempts have already committed.
         self._replay.publications.on_committed(self._context.assignment.published_moments or {})
 
     @property
@@ -137,10 +139,12 @@ class JournalClient:
             # Pushed pages and responses may overlap, so only the entries that are not loaded yet are taken.
             if page.start <= len(entries):  # A page that would leave a gap is dropped, and read again below.
                 self._replay.load(page.entries[len(entries) - page.start :])
+        # The `length` of the latest page is that of the whole journal.
         if len(entries) < self.page.length:
             self.request = Request(ReadJournal(self._context.task, len(entries)))
             return self._follow(self.request)
-        # If the claim did not know that the handler is a workflow, only the first write appends `Started`.
+        # The journal has no `Started` entry if the cluster did not know, at the time of the claim, that the handler is
+        # a workflow. The first write makes the cluster append that entry.
         return self.write() if self._replay.started is None else None
 
     def needs_backlog(self, name: str) -> bool:
@@ -148,9 +152,9 @@ class JournalClient:
         return name in self.page.backlog and not self._replay.messages.has_backlog(name)
 
     def load_backlog(self, name: str) -> Action | None:
-        """Ask for the next signals of a name. Return None once they are in the journal.
+        """Return the action that requests the backlog's next signals of a name, or None if no request is needed.
 
-        The request is a write without records, because the cluster appends the signals to the journal.
+        The request is a write without records, because the cluster itself moves the signals into the journal.
         """
         if not self.needs_backlog(name):
             return None
@@ -158,7 +162,7 @@ class JournalClient:
         attempt = self._context.assignment
         status = WorkflowStatus(len(self._replay.entries))
         message = AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name)
-        # Every write restarts the attempt's timeout and sets its length, so this one repeats the current length.
+        # Every write restarts the attempt's timeout. Passing the current duration keeps this write from shortening it.
         self.request = Request(replace(message, step_timeout_ms=self.timeout_ms))
         return self._follow(self.request)
 
@@ -188,9 +192,8 @@ class JournalClient:
         `synchronize` sends it. Without `on_answer`, a rejection suspends the workflow.
         """
         if self._replay.publications.pending and not self.can_write_all:
-            # The buffer needs several writes, and `report` holds the published values back until the one with the last
-            # decision. A caller that gets a reply must see the values that were published before it, so the replies
-            # must not go in an earlier write.
+            # The buffer needs several writes, and `report` may leave the published values out of the early ones. The
+            # sender of an update must see the values that were published before its reply, so the replies go last.
             self._write_buffer.move_replies_last()
         self.writes += 1
         attempt = self._context.assignment
@@ -274,7 +277,7 @@ class JournalClient:
         """Note what a successful write has stored, and that it has restarted the attempt's timeout."""
         message = request.message
         if not isinstance(message, AppendJournal) or message.wanted_signal:
-            return  # The request has only fetched entries.
+            return  # The request has only read entries, or moved signals from the backlog to the journal.
         self._write_buffer.on_written(request.buffered_count)
         if not self._write_buffer.records:  # A flush may need several writes, and ends when the buffer is empty.
             self.must_flush = False

@@ -113,7 +113,10 @@ class _Loop:
         """The hooks for async generators that the current thread had before it ran this loop."""
 
     def enter_thread(self) -> None:
-        """Become the running loop of the calling thread. Between events, the loop has no thread."""
+        """Become the running loop of the calling thread, and install this loop's hooks for async generators.
+
+        The loop leaves its thread whenever the replay has to wait, and may continue on another thread.
+        """
         self._thread = threading.get_ident()
         self._thread_hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(self.track_generator, self.finalize_generator)
@@ -172,13 +175,14 @@ class _Loop:
         return future
 
     def check_cancelled_wait(self, future: asyncio.Future[Any]) -> None:
-        """Hold the workflow if a timeout has ended a wait for an object that the process shares.
+        """Hold the workflow if a timeout has ended a wait for an asyncio primitive that the whole process shares.
 
-        Another workflow may have had the object, so a replay could get it in time and take another path.
+        `future` is the future of the cancelled wait. Another workflow may have held the primitive, such as a global
+        semaphore, so a replay could acquire it before the timeout and take another path.
         """
         is_timeout = self._replay.has_just_fired_timer and not self._replay.cancellation.has_fired
-        if is_timeout and (deadlock := self.waits.describe_if_shared(future)):
-            self._hold(deadlock)
+        if is_timeout and (shared_wait := self.waits.describe_if_shared(future)):
+            self._hold(shared_wait)
 
     def describe_deadlock(self, *, is_idle: bool) -> str:
         """Describe a wait that no journal entry can end, or return "" if there is none.
@@ -193,7 +197,10 @@ class _Loop:
         return self.waits.describe_idle(self.branches.unfinished)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
-        """Start a branch. Its creator keeps track of it, because it may be part of the creator's cleanup."""
+        """Start a branch, and register it with the running branch, of whose cleanup it may be a part.
+
+        `observe` returns the running branch, if any, after updating whether that branch is handling a cancellation.
+        """
         creator = self.branches.observe()
         branch = self._start_branch(coro, name, context)
         if creator is not None:
@@ -287,6 +294,7 @@ class WorkflowLoop(_Loop, type("_Rejecting", (asyncio.AbstractEventLoop,), _REJE
 
 def reject_step() -> None:
     """Raise an error if the caller is an inline step, which can reach its workflow through a closure."""
+    # Only the context of an inline step has an `origin`, which is the context of its workflow.
     if (context := current_or_none()) is not None and context.origin is not None:
         raise RuntimeError(
             f"step {context.handler} cannot use the handles, sagas, context or asyncio objects of its workflow, "
@@ -346,8 +354,9 @@ def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
 
 @functools.cache
 def install_guards() -> None:
-    """Change the process so that natural code in a body is deterministic or fails. Other code is not affected."""
+    """Patch Python so that a body's I/O fails and its asyncio code is deterministic. Other code is not affected."""
     sys.addaudithook(_reject_io)
+    # This lets `WaitWatch` detect a body that waits for an asyncio lock, event or queue that other code has created.
     track_primitives()
     # `asyncio.as_completed` puts its coroutines into a set, and would start them in the order of their addresses.
     vars(asyncio.tasks)["set"] = _create_set

@@ -26,9 +26,10 @@ SignalTest = Callable[[SignalDefinition], object]
 
 
 class Race:
-    """The items that have not been taken yet.
+    """The calls, signals and branches of one `as_completed` that the body has not taken yet.
 
-    `has_unread` tells whether a signal has arrived. `has_value` skips its invalid values and tells whether one is left.
+    The constructor takes two tests for a signal. `has_unread` returns whether the signal has an unread value.
+    `has_value` first skips the signal's invalid values, and returns whether a valid one is left.
     """
 
     def __init__(self, replay: Replay, has_unread: SignalTest, has_value: SignalTest) -> None:
@@ -38,7 +39,10 @@ class Race:
         self._signals: list[SignalDefinition] = []
         self._calls: dict[object, Call] = {}
         self._ended: list[tuple[int, float, int, object]] = []
-        """A heap of the position in the journal, the rank within that position, a unique number and the item."""
+        """A heap of the completed calls and futures, as (position in the journal, rank, number, item).
+
+        The rank orders the items that completed at the same position. The number, from `_numbers`, breaks any tie.
+        """
         self._numbers = itertools.count()
         self._change = Trigger()
         """Fires when an item may have completed. Each `watch` has its own."""

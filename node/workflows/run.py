@@ -69,8 +69,9 @@ def run_function(execution: Execution) -> Main:
 
 
 def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcome:
-    """Return the outcome for an exception in the runtime. Those of the function itself end in `_conclude`."""
+    """Return the outcome for an exception in Quorate's own code. `_conclude` handles the function's exceptions."""
     # If the attempt was cancelled or has lost its lease, the exception is probably only a consequence of that.
+    # `give_up_if_lost` turns an expired lease into a stop reason without waiting for the lease's grace period.
     context.give_up_if_lost()
     if reason := context.find_stop_reason():
         return Returned(reason)
@@ -84,7 +85,11 @@ def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcom
 
 
 def _run(body: Body, context: Context) -> Main:
-    """Load the journal, convert the arguments, call the function and conclude."""
+    """Load the journal, convert the arguments, call the function and return the outcome of the attempt.
+
+    `replay.runtime` is the version of the rules by which the journal was written. The function is not called if this
+    release does not know that version.
+    """
     yield from body.execution.await_driver()  # This loads the journal.
     if not 1 <= body.replay.runtime <= levels.NEWEST:
         versions = f"version {body.replay.runtime}, but this release of Quorate knows those up to {levels.NEWEST}"
@@ -261,13 +266,17 @@ def _restart(body: Body, context: Context, arguments: bytes) -> Main:
         problem = f"the arguments of the restart have {size_bytes:,} bytes; the limit is {limit_bytes:,}"
         return (yield from _fail(body, context, TaskError("BadArguments", problem)))
     yield from body.execution.end_function()
-    if missing := _describe_missing_child(body):
-        return (yield from _fail(body, context, missing))
+    if rejected_child_error := _describe_missing_child(body):
+        return (yield from _fail(body, context, rejected_child_error))
     return Restart(body.execution.driver.status, args)
 
 
 def _succeed(body: Body, context: Context, value: Any) -> Main:
-    """Return the result of the function, unless it cannot be stored or one of its children was not submitted."""
+    """Return the outcome of a workflow whose function has returned `value`, which is normally a success.
+
+    The workflow fails instead if `value` cannot be encoded or the cluster has rejected a child. It is cancelled instead
+    if a cancellation has kept a child from being submitted.
+    """
     execution = body.execution
     result = encode_result(value, body.handler, context)
     if isinstance(result, TaskError):
@@ -288,8 +297,8 @@ def _accept_cancellation(body: Body) -> Main:
 def _describe_missing_child(body: Body) -> TaskError | None:
     """Return the error that fails a workflow because the cluster has rejected one of its children, or None.
 
-    The workflow would otherwise succeed or restart without a part of its work. `find_missing_child` decides which
-    rejections count.
+    The workflow would otherwise succeed or restart without a part of its work. The driver has already decided which
+    rejection counts, and has stored the journal event that reports it in `missing_child`.
     """
     ended = body.execution.driver.missing_child
     if ended is None or ended.error is None:

@@ -16,7 +16,7 @@ def is_application(frame: FrameType) -> bool:
 
 
 def describe_innermost(stack: Iterable[tuple[FrameType, int]]) -> str:
-    """Return the first place in the application's code, as `file:line`, or "" if there is none."""
+    """Return the application's innermost frame as `file:line`, or "". `stack` must start with its innermost frame."""
     for frame, line in stack:
         if is_application(frame):
             return _describe(frame, line)

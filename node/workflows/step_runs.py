@@ -49,7 +49,10 @@ class StepRun:
     # --- Stopping. Any thread may call these methods. ---
 
     def cancel(self) -> None:
-        """Stop an async step, or end a synchronous one if it still waits for a thread."""
+        """Ask an async step to stop, or withdraw a synchronous one that still waits for a thread.
+
+        A synchronous step that already has a thread is not affected.
+        """
         if self.is_async:
             self.context.cancelled.set("cancelled")
         elif self.take():
@@ -84,7 +87,11 @@ class StepRun:
     def start_task(
         self, on_start: Callable[[], None], on_end: Callable[[AttemptOutcome], None]
     ) -> asyncio.Task[AttemptOutcome]:
-        """Start the step. `on_end` must pass its outcome to `report`."""
+        """Start an async step as a task on the running event loop.
+
+        `on_start` is called when the step's timeout begins to count, which never happens if the step is cancelled
+        first. `on_end` receives the step's outcome in either case, and must pass it to `report`.
+        """
         self.task = asyncio.create_task(self._invoke_async(on_start), context=self._variables)
         self.task.add_done_callback(partial(self._on_task_done, on_end))
         return self.task
@@ -95,6 +102,7 @@ class StepRun:
             return Returned(reason)
         self.context.start_clock()
         on_start()
+        # asgiref hides its context variables, such as Django's time zone, from threads that have not set them.
         adopt_locals()
         return await invoke_async_handler(self._handler, self.context)
 

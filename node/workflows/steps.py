@@ -192,7 +192,7 @@ class StepScheduler:
             return self._journal.write()  # This restarts the attempt's timeout.
         self._synchronous = next((call for call in candidates if not call.payload.handler.is_async), None)
         calls = [call for call in candidates if call.payload.handler.is_async]
-        if not self._first_async_steps:
+        if not self._first_async_steps:  # These steps may have crashed earlier attempts (see `is_suspect`).
             self._first_async_steps = tuple(calls)
         self.has_withdrawn_step = False
         if self._synchronous is not None:

@@ -51,7 +51,7 @@ class Unwinder:
         return error
 
     def close(self) -> None:
-        """Restore the trace function of the thread on which the function has ended."""
+        """Reset the unwinder once the workflow's function has ended, and restore this thread's trace function."""
         if self._count >= UNWIND_PATIENCE:  # Only then has `create` saved the trace function, and perhaps replaced it.
             sys.settrace(self._trace)
         self._count = 0

@@ -168,10 +168,10 @@ class RecordedValues:
         return value
 
     def store_reply(self, position: int, data: Any) -> tuple[bytes, int]:
-        """Return the stored form of a reply and its size.
+        """Return the stored form and the size of the reply to the update at a position of the journal.
 
-        The store writes the large parts of a value to blob files, but only up to `max_bytes`. If the journal already
-        has the reply, a limit of 0 keeps these files from being written again, and the size is still returned.
+        The large parts of a new reply are written to blob files, up to `REPLY_MAX_BYTES`. The caller must reject a
+        larger reply. If the journal already has the reply, a limit of 0 keeps its files from being written again.
         """
         max_bytes = REPLY_MAX_BYTES if self._replay.messages.find_recorded_reply(position) is None else 0
         return self._dump(data, max_bytes)
@@ -258,6 +258,9 @@ class RecordedValues:
     ) -> Any:
         """Convert the latest form of a value, or an earlier one if the code has been rolled back.
 
+        A form is a version of the value's JSON data. If the latest form lacks fields that a deploy has added, a new
+        form with their defaults is recorded. The value's types are recorded too, so that later replays can check them.
+
         Args:
             source: Identifies the value, and stands for its original data.
             codec: Converts the data to the current type.
@@ -279,6 +282,8 @@ class RecordedValues:
             value, has_new_fields = restore_value(
                 codec, data, subject, is_exact=observed.is_verifiable, validated=self.validated
             )
+            # Both checks raise `DivergenceError` if a deploy has changed the types in the value. The first covers a
+            # value that the body has read as plain JSON, for which no types are recorded.
             if was_read:
                 self._check_plain(source, data, value, subject)
             self._check_types(source, value, subject, is_annotated=not isinstance(codec, AnyCodec))
@@ -301,7 +306,11 @@ class RecordedValues:
         return value
 
     def _record_types(self, source: Observed, value: Any) -> None:
-        """Record the types in a value once, unless it is plain JSON. JSON does not say whether "1.50" is a string."""
+        """Record the Python types of a value's parts, unless the value is plain JSON or they are already recorded.
+
+        The JSON data alone does not determine the types: "1.50" may stand for a `str` or a `Decimal`. `source`
+        identifies the argument, result or signal that has the value.
+        """
         record = _identify_types(source)
         if type(value) in SCALARS or self._find(record):
             return
@@ -312,7 +321,9 @@ class RecordedValues:
     def _check_plain(self, source: Observed, data: Any, value: Any, subject: str) -> None:
         """Raise `DivergenceError` if a new annotation gives other types to data that was read as plain JSON.
 
-        An earlier attempt has read the value. If it has recorded no types, the value was plain JSON or had type tags.
+        `value` is what the current code has converted from `data`, which an earlier attempt has already read. If the
+        journal has types for `source`, `_check_types` compares them. Otherwise, that attempt saw plain JSON or data
+        with type tags.
         """
         if type(value) in SCALARS or self._find(_identify_types(source)):
             return
@@ -322,7 +333,11 @@ class RecordedValues:
             raise DivergenceError(f"the code can no longer convert {subject}: {problem}")
 
     def _check_types(self, source: Observed, value: Any, subject: str, *, is_annotated: bool) -> None:
-        """Raise `DivergenceError` if a restored value has other types than those that were recorded for it."""
+        """Raise `DivergenceError` if a restored value has other types than those that were recorded for it.
+
+        `source` identifies the value in the journal, and `subject` names it in the error. If `is_annotated` is true,
+        the code declares the value's type, so a recorded tuple or set may become another type, such as a list.
+        """
         for observed in self._find(_identify_types(source)):
             try:
                 ValueTypes(value).check(msgspec.json.decode(observed.value or b"{}"), is_annotated=is_annotated)
@@ -383,8 +398,9 @@ class RandomStream:
         if mark == self._mark:
             return
         self._mark = mark
-        cursor, events = self._replay.moment
-        observed = Observed(self._kind, f"{cursor}.{events}", mark)
+        # The record is named after the current moment, so that a replay finds it at the same wait.
+        cursor, events_since_entry = self._replay.moment
+        observed = Observed(self._kind, f"{cursor}.{events_since_entry}", mark)
         recorded = self._replay.observations.find(observed.kind, observed.name)
         if not recorded:
             self._replay.observations.record(observed)

@@ -18,7 +18,10 @@ _OPAQUE_PACKAGES = ("quorate",)
 
 
 def isolate_variables(source: contextvars.Context | None = None) -> contextvars.Context:
-    """Copy the variables of `source`, or by default those of the caller, together with the data in them."""
+    """Copy the variables of `source`, or by default those of the caller, together with the data in them.
+
+    Quorate's own variables and objects (`_OPAQUE_PACKAGES`) stay shared, because they refer to the running attempt.
+    """
     variables = copy_variables(source)
     for variable, value in list(variables.items()):
         is_copied = type(value) is decimal.Context  # `copy_variables` has already copied this kind of value.

@@ -110,6 +110,7 @@ class AsyncSubmitter:
         """Submit a task and wait indefinitely for its result. See `Client.run`."""
         request = build_task_request(handler, args, kwargs, self._options)
         core = self._client._core
+        # Inside a `quorate.pipeline()` block, first wait until its earlier submissions have been answered.
         await flush_pipeline_async()
         with core.prepare([request]) as prepared:
             submission = await core.submit_and_poll(prepared)
@@ -138,7 +139,7 @@ class AsyncSubmitter:
             TaskFailedError: The task whose result is due next failed.
             TaskCancelledError: The task whose result is due next was cancelled.
         """
-        # A handler may not wait for the results, so it must fail before it submits anything.
+        # A handler that waits for tasks of its own cluster could deadlock. Reject it before anything is submitted.
         await self._client._core.deadlock_guard.check()
         tasks = (build_task_request(handler, (item,), {}, self._options) for item in items)
         for handle in await self._client._submit(tasks, is_atomic=False):

@@ -94,6 +94,7 @@ class AsyncHandle(HandleBase[R]):
 
     async def info(self, consistency: Consistency = "linearizable") -> TaskInfo:
         """Return the current details of the task. See `Handle.info`."""
+        # Only a finished task is cached. A failed one is read again, because any process may have retried it since.
         cached = self._find_details(self._core)
         if cached is not None and not self._has_unconfirmed_failure(self._core):
             return cached
@@ -160,7 +161,7 @@ class AsyncHandle(HandleBase[R]):
         """Return the task ID, which a pipelined or transactional submission does not have at first."""
         if (pending := self._pipelined_task) is not None and not pending.submission.is_settled:
             await pending.run(pending.wait)
-        # The ID of a transactional submission also names its task, but a shared poll accepts only task IDs.
+        # `GET` accepts the ID of a transactional submission, but the request that polls for many tasks needs task IDs.
         if is_submission_id(self._id):
             self._id = (await self._core.transport.call(GET, self._id)).id
         return self.id
@@ -192,7 +193,10 @@ class AsyncHandle(HandleBase[R]):
             raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
 
     def _watch(self) -> None:
-        """Create a new future, and resolve it from the cache or start polling for it."""
+        """Create a new future, and resolve it from the cache or start polling for the task's outcome.
+
+        A handle with a `key` counts as the task's submitter, which also accepts a result that a peer pushes.
+        """
         task = self.id
         ended = self._find_details(self._core)
         self._future = _InfoFuture(self._core)

@@ -228,7 +228,7 @@ class HandleBase(HasOutput[R]):
         limit_s = None if timeout_s is None else max(timeout_s, MIN_DIRECT_WAIT_S)  # Even `result(0)` needs this read.
         with suppress(NotFoundError):  # A task that has left the history cannot be retried.
             async with core.backend.timeout(limit_s):
-                # `id` is only the fallback, because a transactional handle overrides it to return its submission's ID.
+                # Prefer `_id`, which is the task's ID. The `id` of a transactional handle is that of its submission.
                 task_id = self._id or self.id
                 self._refresh_cache(await core.transport.call(GET, task_id))
 

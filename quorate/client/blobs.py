@@ -50,6 +50,8 @@ async def _upload(
 
     The caller then still sends its request. That request may repeat one that the cluster has already accepted, and then
     succeeds by its idempotency key without the blobs.
+
+    If `accept` is "local", a peer without quorum stores the blobs in its outbox.
     """
     for blob, content in blobs.items():
         query = {"namespace": namespace_of(blob), "accept": accept}

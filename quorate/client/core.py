@@ -93,13 +93,13 @@ class ClientCore:
         """Returns the name under which the caller owns locks and takes part in barriers."""
         self.transport = HttpTransport(backend, settings, timeout_s, connect_s)
         self._reset()
-        _cores.add(self)
+        _cores.add(self)  # A forked child resets every core in this set.
 
     def _reset(self) -> None:
         """Create the state that a forked child must not share with its parent."""
         self.pid = os.getpid()
         self._waiters: dict[tuple[str, bool], TaskWaiter] = {}
-        """The waiters by the tag of their shard and by whether they serve handlers."""
+        """The pollers for task results, by the shard tag in the task's ID and by whether the caller is a handler."""
         self.deadlock_guard = DeadlockGuard(self.transport, self.backend.now)
         self.sender = Sender(self.transport)
         self.sessions = SessionPool(self.transport)
@@ -217,7 +217,10 @@ class ClientCore:
         return ids
 
     async def _submit_by_shard(self, submissions: Sequence[Submission]) -> list[str]:
-        """Submit one batch of a stream, with a concurrent request for each shard. Return the IDs, or raise an error."""
+        """Submit one batch of a bulk submission, with a concurrent request for each shard, and return the task IDs.
+
+        If several tasks have errors, raise an unknown outcome before an outage, and an outage before a rejection.
+        """
         router = self.transport.router
         parts = defaultdict[str, list[Submission]](list)
         # Tasks that refer to each other by `ref` stay in one request. If they belong to different shards, the peer
@@ -240,7 +243,10 @@ class ClientCore:
         return [submission.id for submission in submissions]
 
     async def submit_and_poll(self, prepared: PreparedTasks) -> Submission:
-        """Submit one task, and wait for it for the duration of one long poll in the same HTTP request."""
+        """Submit one task in a request that may also wait up to `LONG_POLL_S` for its result.
+
+        Raise `WaitInHandlerError` if the caller is a handler of the same cluster, because its wait could deadlock.
+        """
         await self.deadlock_guard.check()
         submission = prepared.to_submission()
         await self.sender.submit(submission, "run")
@@ -332,7 +338,11 @@ class ClientCore:
     async def update(
         self, task: str, update: TypedUpdate[Any, Any] | str, value: Any, key: str, timeout_s: float | None
     ) -> Any:
-        """Send an update and wait for its reply. A handler of this cluster gets `WaitInHandlerError` instead."""
+        """Send an update to the workflow `task`, and wait for its reply.
+
+        Raise `WaitInHandlerError` if the caller is a handler that runs on the same cluster, because its wait could
+        leave no worker to run the workflow.
+        """
         await self.deadlock_guard.check()
         key = key or self.backend.new_key()
         return await UpdateCall(self.transport, self.backend, task, update, key, timeout_s).send(value)

@@ -233,6 +233,7 @@ async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any
     await flush_pipeline_async()  # The task may still be waiting in the caller's pipeline.
     # The default client is a blocking one, so the lookup runs in a thread.
     found = await call_cancellably(client._runner, lambda run: run(lambda core: core.find(address, converter.name)))
+    # If the signals of other handles join the caller's database transaction, those of this handle do so too.
     return to_async(_add_transactions(Handle._for_address(client._runner, found, converter)))
 
 
@@ -250,7 +251,7 @@ def open_handle(client: Client, task: str, converter: Converter) -> Handle[Any]:
     """
     framework = find_implicit_transactions()
     if framework is None and not is_submission_id(task):
-        return CheckedHandle(client._runner, task, "", converter)
+        return CheckedHandle(client._runner, task, "", converter)  # The task's idempotency key is unknown.
     return TransactionalHandle(client._runner, task, converter, framework)
 
 

@@ -81,6 +81,7 @@ class TaskFuture(Future[R]):
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
         """Resolve this future from that of the handle, which has the finished task or the error of the wait."""
+        # Resolving the future runs its callbacks. If one of them calls `shutdown`, that must not wait for this future.
         self._callback_thread = threading.get_ident()
         if (error := awaited.exception()) is None:
             self._update(awaited.result())
@@ -232,7 +233,10 @@ class Executor(BaseExecutor):
 
     @contextlib.contextmanager
     def _submitting(self) -> Iterator[None]:
-        """Keep a concurrent `shutdown` from missing the tasks that the block submits."""
+        """Make a concurrent `shutdown` wait for the block's submissions, or raise if the executor is already shut down.
+
+        The block is recorded by process ID, so that a forked child does not wait for the submissions of its parent.
+        """
         with self._changed:
             if not self._is_open:
                 raise RuntimeError("the executor has been shut down; create a new one")

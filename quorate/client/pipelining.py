@@ -85,6 +85,7 @@ class Pipeline:
         """The tasks whose middleware has not been exited yet, oldest first. Some may already be settled."""
         self._pending_bytes = 0
         self._failed_bytes = 0
+        """The size of the requests in `_failures`. At `MAX_FAILED_BYTES`, the block accepts no more tasks."""
         self._failures: list[tuple[Mapping[str, Any], Exception]] = []
         """The request and the error of each failed task, for the `PipelineError` at the end of the block."""
         self._is_stopped = False
@@ -127,8 +128,9 @@ class Pipeline:
     ) -> PendingTask:
         """Queue a task, after waiting for the oldest ones if too many are pending.
 
-        `run` runs an async operation of the task's client, and `call` calls a function that uses `core` without
-        waiting. A block may use several clients, so each pending task is awaited through its own `run`.
+        `core` belongs to the task's client and is not thread-safe, so it is used through two functions of that client:
+        `run` for an async operation, and `call` for a function that never waits. A block may use several clients, so
+        each pending task is awaited through its own `run`.
         """
         while self._is_full():
             self._pending[0].run(self._pending[0].wait)
@@ -152,7 +154,8 @@ class Pipeline:
     ) -> PendingTask:
         """Enter the task's submit middleware, and pass the task to the client's sender.
 
-        Raise `PipelineError` if an outage or too many rejections have stopped the block.
+        `run` and `call` give access to the client's `core`, as described in `PendingTask`. Raise `PipelineError` if an
+        outage or too many rejections have stopped the block.
         """
         if self._is_stopped:
             raise PipelineError(self._failures)

@@ -145,8 +145,9 @@ def _close(core: ClientCore, backend: BlockingBackend) -> None:
 
 @atexit.register
 def release_at_exit() -> None:
-    """Release the locks of all open clients. The clients remain usable by exit handlers that run later."""
+    """Release the locks and close the connections of all open clients. Later exit handlers can still use them."""
     for core, backend in list(_open_cores.items()):
+        # A forked child must not release the locks of its parent.
         core.detect_fork()
         with contextlib.suppress(RuntimeError):  # some Python versions cannot start threads at this point
             backend.run(core.close())

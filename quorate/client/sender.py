@@ -60,7 +60,8 @@ class Submission:
     Attributes:
         position: The task's index in the caller's input, if the caller submits several tasks.
         blobs: The large arguments to upload first. Such a task does not share its request.
-        id: Task ID. It is empty until the cluster has accepted the task.
+        has_ref: Whether the task has a `ref`, the name by which other tasks in the same request can depend on it.
+    id: Task ID. It is empty until the cluster has accepted the task.
         info: The task, if the response included it.
         error: Why the task was not accepted. Until the submission is settled, this is the latest temporary rejection.
         is_in_doubt: Whether a peer may have accepted the task without saying so.
@@ -95,7 +96,7 @@ class Submission:
     def _choose_error(self, error: Exception | None) -> Exception:
         """Return the error to report for a task that the cluster has not confirmed.
 
-        `error` has ended the attempts, or is None if they ran out of time or were cancelled.
+        `error` is the one that made the client stop sending the task, or None after a timeout or a cancellation.
         """
         if self.is_in_doubt:
             # An earlier attempt may have created the task. Only a peer that has looked up the idempotency key can rule
@@ -366,6 +367,7 @@ class Sender:
             return
         lane = self._find_lane(submission, mode)
         now = self._backend.now()
+        # For a moment after a batch, even an idle lane batches, because those callers tend to submit again together.
         should_batch = now < self._force_batching_until or lane.queue or lane.is_busy(now)
         # Batching needs a background task. A closed client has none, and `can_delegate` is false for a caller that
         # cannot safely wait for one, such as a signal handler.

@@ -90,7 +90,7 @@ class Standby:
         Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
         """
         with ExitStack() as stack:
-            owner = self._require_outside(thread_owner())
+            owner = self._require_outside(thread_owner())  # The same thread must not enter the block twice.
             election = stack.enter_context(self._election())
             leadership = stack.enter_context(retry_during_outage(election.campaign))
             self._entered[owner] = stack.pop_all()
@@ -137,7 +137,7 @@ class Standby:
 
     @asynccontextmanager
     async def _election_async(self) -> AsyncIterator[AsyncElection]:
-        """The async form of `_election`."""
+        """Yield the election, with the given `AsyncClient` or with a new one that lasts for the block."""
         from quorate.client.aio import AsyncClient  # blocking programs do not need aiohttp
 
         async with AsyncClient() if self._client is None else nullcontext(self._client) as client:

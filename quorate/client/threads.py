@@ -96,6 +96,7 @@ def follow(source: Future[T]) -> "asyncio.Future[T]":
     # `source` stores its callbacks, so `copy` and `notify` receive it as the argument `done`. A closure over `source`
     # would form a reference cycle, and keep the result in memory until the next garbage collection.
     def copy(done: Future[T]) -> None:
+        """Copy the outcome of `done` to the asyncio `future`, unless the caller has already cancelled `future`."""
         if future.done():
             return
         if done.cancelled():

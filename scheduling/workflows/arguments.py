@@ -1,7 +1,8 @@
 """Compare the arguments of a call with those of a recorded call, of which the journal has only a fingerprint.
 
-A fingerprint has a digest of each argument, and lists the fields that its records had. Newer code removes its other
-fields, and compares the digest of the rest. It then checks that it has removed only default values.
+A fingerprint has a digest of each argument, and lists the fields of the *records* (such as dataclasses or models) in
+the arguments. Newer code may have added fields. The comparison removes the fields that are not listed, and compares the
+digest of the rest. It then checks that it has removed only default values.
 
 Invariants:
 - Two calls match if and only if their arguments are equal, apart from new fields and parameters that have their default
@@ -101,6 +102,8 @@ class CallArguments:
         It omits the arguments that equal their defaults, and every field that has a default, whatever its value is. A
         step is recorded only when it ends. If a crash interrupts it during such a deploy, it must still get the same
         ID, which it may have used as an idempotency key.
+
+        The digest is empty if the handler or step is declared with `compare_arguments=False`.
         """
         if not self.is_compared:
             return ""
@@ -118,6 +121,7 @@ class CallArguments:
     def fingerprint(self) -> str:
         """The encoded `Fingerprint` that the journal records for the call."""
         fingerprint = Fingerprint(self._digests)
+        # Fields are listed only if the parameter types contain records, such as dataclasses or models.
         if self._traits.fields:
             for name, value in self._values.items():
                 self._list_fields(value, name, fingerprint)
@@ -202,8 +206,8 @@ class CallArguments:
             return True
         if not self._traits.optional:  # No field has a default, so no new field can explain the difference.
             return False
-        # The fingerprint does not say whether an object with other keys than fields was a mapping or a model that
-        # allows extra fields, so both are tried.
+        # If a recorded object had keys that were not declared fields, it was either a mapping, which keeps all its
+        # keys, or a model that allows extra fields, which loses its new ones. The fingerprint does not say which.
         for has_extras in (False, True):
             old = self._remove_new_fields(data, name, recorded, has_extras)
             if _digest(old) == recorded.digests[name]:
@@ -327,6 +331,8 @@ class FingerprintIndex:
         """
         candidates = []
         for layout, by_digests in self._layouts.values():
+            # `text` is an encoded fingerprint. An object with keys that are not fields is either a mapping or a model
+            # that allows extra fields, so both predictions are tried.
             text = by_digests.get(arguments.predict_digests(layout, has_extras=False))
             text = text or by_digests.get(arguments.predict_digests(layout, has_extras=True))
             if text is None or arguments.find_difference(text) is not None:
@@ -351,7 +357,10 @@ def list_argument_digests(fingerprint: str) -> set[str]:
 
 
 def list_result_digests(result: bytes) -> set[str]:
-    """Return the digests that a JSON result, or one of its fields or items, would have as an argument."""
+    """Return the digests that a JSON result, or one of its fields or items, would have as an argument.
+
+    A rewind uses them to find the calls whose results a saga may have passed to its compensations.
+    """
     value = normalize(decode_exact(result))
     values = [value]
     if type(value) is dict:

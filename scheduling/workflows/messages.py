@@ -56,6 +56,7 @@ class Messages:
         """The updates that the code has answered in this replay, by position."""
         self._task = task
         self._seed = b""
+        """An input from which `_identify_wait` derives the ID of each wait for a message."""
         self._entries = entries
         self._observations = observations
         self._write_buffer = write_buffer
@@ -73,6 +74,7 @@ class Messages:
         self._waits: dict[TaskId, Called] = {}
         """The record of every wait that the code has begun. Only those at which an attempt ends are written."""
         self._recorded_waits: set[TaskId] = set()
+        """The IDs of the waits that the journal already has. Like the keys of `_waits`, they identify no task."""
         self._recorded_replies: dict[int, Replied] = {}
         """The replies and rejections that the journal has, by the position of their update."""
         self._final_replies: set[int] = set()
@@ -157,7 +159,9 @@ class Messages:
         return number - BACKLOG_NUMBER_LIMIT if number else position
 
     def list_unconverted(self) -> dict[int, Signalled]:
-        """Return the messages that no attempt has converted or skipped, by position.
+        """Return the messages that no attempt has read or skipped and that are not withdrawn, by position.
+
+        The first read converts a message's value to its declared type, and records a "signal" observation.
 
         This searches the entries instead of `_unread`, because code that has ended with a restart has skipped the
         remaining entries, whose messages were therefore never queued.

@@ -31,9 +31,10 @@ class Observations:
         An operator adds a name when releasing a workflow that has diverged. The next recorded call clears the set.
         """
         self.has_progress = False
-        """Whether the journal shows that the code has run, so that it has accepted its arguments."""
+        """Whether the journal shows that the body has started, which proves that its arguments were accepted."""
         self._write = write
         self._records: dict[tuple[ObservedKind, str], list[Observed]] = {}
+        """The observations of each value, oldest first, by the kind and name of the value."""
 
     def load(self, event: JournalEvent) -> None:
         """Index the decision in the next committed entry, and note whether it proves that the code has run."""

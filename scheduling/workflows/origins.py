@@ -28,6 +28,7 @@ def follows(origin: Origin | None, step_origin: Origin | None, step_number: int)
 
     The step's branch may react, and so may the branches that it has created since it requested the step. If the step's
     branch has ended, the same rule applies to its creator, and so on up to the first branch that is still running.
+    Above a branch that has returned without an error, only the creators themselves count, and not their new branches.
     """
     owner = step_origin
     includes_new_branches = True

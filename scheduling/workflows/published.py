@@ -25,7 +25,9 @@ class ObsoleteNamesError(Exception):
 class Publications:
     """The values that one replay publishes, and the moments of those that earlier attempts have committed.
 
-    A *moment* identifies a call of `set`. Moments ascend, and are the same in every replay.
+    An *event* is here a value of `Replay.moment`. The *moment* of a value is finer, and identifies one call of `set`:
+    it adds how often the name has been set since the event, and `_corrections`, which breaks ties in favour of
+    corrected code. The moments of a name ascend, and are the same in every replay.
     """
 
     def __init__(self) -> None:
@@ -45,7 +47,7 @@ class Publications:
     def set(self, name: str, value: bytes, event: tuple[int, int]) -> None:
         """Queue a JSON value, unless an earlier attempt has committed this value of the name or a later one.
 
-        `event` is the current `Replay.moment`.
+        `event` is the current `Replay.moment`. The moment of this call extends it with two counters.
 
         Raises:
             ValueError: The code exceeds a limit.
@@ -63,14 +65,19 @@ class Publications:
             self._last_event = event
             self._counts_since_event.clear()
         self._counts_since_event[name] += 1
-        # Moments are compared as tuples. The count orders the values that are set after the same event. The number of
-        # corrections comes last, so it decides only if corrected code sets a value at the very same place.
+        # Moments are compared as tuples. The count orders the values that are set after the same event. `_corrections`
+        # counts the manual retries after an error in the body. It comes last, so it decides only if the corrected code
+        # sets a value at the very same place.
         moment = (*event, self._counts_since_event[name], self._corrections)
         if moment > self._committed.get(name, BEFORE_START):
             self.pending[name] = Publication(value, moment)
 
     def _describe_excess(self, name: str, event: tuple[int, int]) -> Exception:
-        """Return the error for a new name that exceeds the limit on the number of names."""
+        """Return the error for a new name that exceeds the limit on the number of names.
+
+        `event` is the current `Replay.moment`. The error is `ObsoleteNamesError` if the committed names include one
+        that the code no longer sets, and otherwise `ValueError`.
+        """
         problem = f"cannot publish {name}: a workflow can publish at most {MAX_PUBLISHED_NAMES} names, including those"
         # A name from before a restart has the moment `BEFORE_START`, and the code need not set it again.
         since_restart = {each: moment for each, moment in self._committed.items() if moment != BEFORE_START}

@@ -61,7 +61,11 @@ class RecordedCalls:
             self.unfinished_children.add(record.call)
 
     def load_outcome(self, outcome: Ended) -> None:
-        """Index an outcome. It replaces a rejection from an earlier round of the call, which a retry has repeated."""
+        """Record that a call has ended, and whether it has succeeded, may have had a partial effect or was rejected.
+
+        A rejection means that the cluster did not create the child. A manual retry may repeat the call, so a later
+        outcome replaces the rejection.
+        """
         self.unfinished_children.discard(outcome.call)
         if outcome.result is not None:
             self.succeeded.add(outcome.call)
@@ -147,8 +151,8 @@ class RecordedCalls:
         unmatched = self._unmatched["timer", "timer"]
         if call in unmatched:
             return unmatched.pop(call)
-        # A retry runs a failed saga again with new timers. These must not take an `_unordered` record, which belongs to
-        # a parallel branch and whose time has passed.
+        # A manual retry runs a failed saga again with new timers. `_unordered` has the other calls that followed the
+        # retry point, such as the timer of a parallel branch. A new timer must not take that one's past due time.
         oldest = next((each for each in unmatched if each not in self._unordered), None)
         return None if oldest is None else unmatched.pop(oldest)
 

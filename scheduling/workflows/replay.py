@@ -117,6 +117,7 @@ class Replay:
                 case Patched():
                     self._patches[event.name] = True
                 case Replied():
+                    # Like a call, the answer to an update counts as a request of the code.
                     self._requests_end = len(self.entries)
                     self.messages.load_reply(event)
                 case Retried():
@@ -151,7 +152,7 @@ class Replay:
 
         A retry always causes a replay, so the code has not started yet.
         """
-        # A workflow that the cluster has ended, for example by a forced cancellation, has no such entry.
+        # A workflow that the cluster has ended, for example by a forced cancellation, has no `Raised` entry.
         failure = find_failure(self.entries[:-1]) or JournalEntry(retried_ms, Raised())
         raised = failure.event
         assert isinstance(raised, Raised)
@@ -178,7 +179,9 @@ class Replay:
         - The records and outcomes of the `undone` calls, which the retry repeats or discards.
         - The records of the `unordered` calls, which were made after the retry point and keep their outcomes. The code
           may now request them later, or not at all.
-        - The waits for signals, and the replies that were given after the retry point, which the code need not repeat.
+        - The waits for signals, which the code need not repeat.
+        - The *final* replies, which were given after the retry point. Their callers have received them, so they stand
+          even if the code now answers differently or not at all.
         - The failure itself, and any request for a cancellation.
         """
         for position, entry in enumerate(self.entries):
@@ -224,6 +227,9 @@ class Replay:
 
     def advance(self) -> bool:
         """Deliver a postponed entry, or else fire a timer or deliver the next entry. Return False if none is left.
+
+        A postponed entry is one that the cursor passed before the code could receive it, such as a cancellation that
+        precedes `Started`.
 
         Raises:
             DivergenceError: The next entry is a call that the code has not requested.

@@ -49,6 +49,7 @@ class RequestedCalls:
         """The lookups of other workflows and the signals to them, which may have to wait too."""
         self._task = task
         self._seed = b""
+        """The seed from which the IDs of calls are derived. `on_started` takes it from the `Started` entry."""
         self._recorded = recorded
         self._timers = timers
         self._write_buffer = write_buffer
@@ -90,7 +91,10 @@ class RequestedCalls:
         return self._add(Call(record, arguments=arguments))
 
     def start_timer(self, due_ms: int, line: str = "") -> Call:
-        """Request a timer. If the code has changed, a timer that was already started keeps its recorded time."""
+        """Request a timer. `line` is the place of the request in the workflow's code, as `file:line`.
+
+        A timer that the journal already has keeps its recorded ID and time, even if a deploy has changed its duration.
+        """
         line = line[-TEXT_MAX:]
         # The ID depends on the requested time. Only the record gets the later time that applies after a manual retry.
         call_id = self._derive_id(f"timer/{due_ms}")
@@ -206,7 +210,10 @@ class RequestedCalls:
             self.queued_steps[call.id] = call
 
     def end(self, call: Call, outcome: Ended, position: int) -> None:
-        """Deliver the outcome of a call. If it has `retry_ms`, it ends only one try of a step, and another follows."""
+        """Deliver the outcome of a call. `position` is the replay's cursor just after the `Ended` entry.
+
+        An outcome with `retry_ms` ends only one try of a step, and the next try is due after that delay.
+        """
         call.timeout = None
         self.queued_steps.pop(outcome.call, None)
         if outcome.retry_ms is None:

@@ -57,7 +57,11 @@ class SagaBlock:
             self.paired.append(call)
 
     def list_undone(self, succeeded: Set[TaskId]) -> list[Call]:
-        """List the calls that the compensations have certainly undone."""
+        """List the calls that the compensations have certainly undone. `succeeded` has the IDs of successful calls.
+
+        The result is `paired`, the calls for which a compensation was registered. It is empty instead if a compensation
+        has not succeeded, or if the pairing cannot be trusted.
+        """
         if any(call.record.compensates and call.id not in succeeded for call in self.calls):
             return []  # An operator has skipped a compensation, and may not have undone its call by hand.
         # `paired` assumes that the code registers each compensation before its call. Code such as
@@ -69,8 +73,9 @@ class SagaBlock:
     def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
         """Return the digests of the compensations' arguments that may be meant for a call outside the block.
 
-        An argument is explained, and left out, if a call in the block that may have had an effect has received it too.
-        In `undo(refund, order); charge(order)`, a successful charge explains `order`.
+        The code does not say which call a compensation undoes, so a shared argument serves as evidence. An argument is
+        *explained*, and left out, if one of the block's calls in `may_have_effect` has received it too. For example, if
+        the block registers `refund(order)` and then calls `charge(order)`, a successful charge explains `order`.
         """
         digests: set[str] = set()
         for call in self.calls:
@@ -154,7 +159,8 @@ def plan_rewind(run: FailedRun) -> Raised:
 
     See the table in the module's docstring. The calls that follow the retry point and are not discarded are also listed
     as `unordered`: the code may now have to wait for a repeated or new call first, so it may request them at another
-    position.
+    position. `replies` lists the updates that were answered after the retry point, whose answers remain valid. The
+    entry's `point` is the preview of the retry for an operator, which names the completed calls that may run again.
     """
     # A saga that compensated before the error belongs to an earlier failure, which the code has handled.
     sagas = [block for block in run.compensated if block.compensated_at >= run.error_at]

@@ -29,7 +29,7 @@ class Timers:
         """The due time, a number that breaks ties, and the call. A cancelled call stays until it reaches the top."""
         self._numbers = itertools.count()
         self._pending_retry_ms = 0
-        """The time of the latest retry until its entry is delivered, and otherwise 0."""
+        """The time of the workflow's latest manual retry, or 0 unless its entry is loaded but not yet delivered."""
         self._started_ms: dict[TaskId, int] = {}
         """When each recorded timer has started, plus the time for which retries have paused it."""
 
@@ -68,6 +68,7 @@ class Timers:
         """Remove and return the timer or the retried step that is due first. `is_due` must have returned True."""
         _, _, call = heapq.heappop(self._heap)
         if call.record.kind == "timer":
+            # If a `TimeoutError` fails the workflow, the timer that has fired last counts as its cause.
             self.last_expired = call.id
         return call
 
@@ -94,8 +95,8 @@ class Timers:
     def resume(self, record: Called, failed_ms: int) -> Called:
         """Return the record of a timer that the retry repeats, with its new due time.
 
-        `failed_ms` is the time of the workflow's failure. The timer's start moves by as much as its due time, so that
-        another retry still finds the original duration between the two.
+        `failed_ms` is the time of the workflow's failure, and `_pending_retry_ms` is the time of the manual retry. The
+        timer's start moves by as much as its due time, so that another retry still finds the original duration.
         """
         # A pending timer keeps the time that it had left. An expired one starts again, because a workflow that has
         # failed with a timeout would otherwise fail again at once.

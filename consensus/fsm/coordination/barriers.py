@@ -42,8 +42,8 @@ MAX_RECENT_KEYS = 8
 def arrive(store: Store, command: Arrive) -> Done:
     """Record a participant's arrival at a barrier, starting a new generation (round) if necessary.
 
-    A party that has already arrived in that generation takes over its arrival. The result has the generation's number
-    and state.
+    If the party has already arrived in that generation, for example before it restarted, the existing arrival moves to
+    the command's lease and is not counted again. The result has the generation's number and state.
     """
     if command.lease:
         store.leases.check_alive(command.lease)
@@ -141,7 +141,10 @@ def _rejoin(store: Store, generation: BarrierGeneration, known: BarrierArrival, 
 
 
 def _move_to_lease(store: Store, arrival: BarrierArrival, lease: str) -> None:
-    """Give an arrival to another lease, or to none."""
+    """Give an arrival to `lease`, or to no lease if that is "".
+
+    A session that has ended is kept only while it owns something, so this may delete the previous owner's session.
+    """
     previous = arrival.lease
     with store.barriers.arrivals.edit(arrival):
         arrival.lease = lease
@@ -170,7 +173,7 @@ def _add_arrival(
 
 
 def _adjust_parties(store: Store, generation: BarrierGeneration, present: int, lost: int = 0) -> None:
-    """Change the numbers of present and lost parties, and let the barrier pass if it awaits no others."""
+    """Add `present` and `lost` to the generation's counts of parties, and let it pass if it awaits no others."""
     store.barriers.generations.touch(generation.number)
     generation.present += present
     generation.lost += lost

@@ -70,6 +70,7 @@ def acquire(store: Store, command: Acquire) -> Done:
     ticket = record_from(
         command, LockTicket, number=number, name=name, keys=[command.key], until=until, since=now.stamp
     )
+    # A request takes its locks in order, with one ticket for each. The number of its first ticket identifies it.
     ticket.first = number
     ticket.remaining = command.names[1:]
     enqueue(store, ticket)
@@ -107,7 +108,10 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
 
 
 def waiting_request(store: Store, command: Acquire) -> int:
-    """If `command` is a retry of a lock request that is still waiting, return that request's number, or else 0."""
+    """If `command` is a retry of a lock request that is still waiting, return that request's number, or else 0.
+
+    A request has one ticket for each lock that it has reached. Its number is that of the first one (`ticket.first`).
+    """
     ticket = _find_ticket(store, command, command.names[0])
     if ticket is None:
         return 0
@@ -153,6 +157,8 @@ def _validate(store: Store, command: Acquire) -> None:
 def _validate_name(store: Store, command: Acquire, address: Address) -> None:
     """Reject a request that cannot take or wait for one of its locks."""
     kind, _, name = address
+    # A request for several locks must not include one that its owner already holds or waits for. `acquire` has already
+    # handled a ticket for the first lock, as a retry or a reentrant acquisition.
     if len(command.names) > 1 and _find_ticket(store, command, name) is not None:
         raise Rejection("already_held", field="names", name=name)
     # The first request for an unused name sets the number of permits, and later ones must agree.
@@ -252,7 +258,8 @@ def force_release(store: Store, command: ForceRelease) -> Done:
         until = now.elapsed + BREAK_RETENTION_MS
         broken = ForcedRelease(now.stamp, command.principal, command.reason, ticket.owner, ticket.fence, until)
         record_break(store, store.locks.primitives.records[address], broken)
-        # An owner that still waits for further locks has not begun to use this one, so it can go at once.
+        # `ticket.first` identifies the request, which may be for several locks. An owner that still waits for some of
+        # them has not begun to use this one, so its ticket can be removed at once.
         if command.is_immediate or not is_fully_granted(store, ticket.first):
             remove_ticket(store, ticket, "broken", command.reason)
         else:
@@ -273,6 +280,7 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
     """Return the ticket with which the command's owner holds a lock, or reject the command."""
     address = (command.kind, command.namespace, command.name)
     party = (command.lease, command.owner)
+    # The owner's tickets only shorten the search, so `find_holder` may still return the ticket of another owner.
     ticket = find_holder(store, address, command.fence, store.locks.index.parties.get(party, []))
     if ticket is not None and ticket.party == party:
         return ticket

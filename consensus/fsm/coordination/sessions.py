@@ -89,7 +89,10 @@ def _predates_recovery(store: Store, session: ClientSession) -> bool:
 
 
 def close_session(store: Store, command: CloseClientSession) -> None:
-    """Close a client session. Closing an unknown or ended session succeeds and changes nothing."""
+    """Close a client session, unless `command.only_idle` is set and the session still owns something, such as a lock.
+
+    Closing an unknown or ended session succeeds and changes nothing.
+    """
     session = store.leases.client_sessions.records.get(command.id)
     if session is None or session.state != "live":
         return
@@ -137,7 +140,10 @@ def _end(store: Store, session: ClientSession, state: SessionState) -> None:
 
 
 def release_attempt_locks(store: Store, lease: str) -> None:
-    """Release the locks of a finished task attempt, and queue its barrier arrivals for removal."""
+    """Release the locks of a finished task attempt, and queue its barrier arrivals for removal.
+
+    `lease` is the ID under which the attempt owns them. It is made of the task ID and the attempt's fencing token.
+    """
     for number in list(store.leases.requests.get(lease, ())):
         # Tickets and barrier arrivals are numbered by the same counter, so `number` can belong to either.
         ticket = store.locks.tickets.records.get(number)

@@ -96,7 +96,8 @@ def is_fully_granted(store: Store, request: int) -> bool:
 def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) -> LockTicket | None:
     """Return the ticket that holds a lock with a fencing token, or None.
 
-    `numbers` lists the tickets of the expected owner, and only speeds up the search.
+    `numbers` lists the tickets of the expected owner. Another owner's ticket may or may not be found, so the caller
+    must check the owner of the result.
     """
     if not fence:
         return None  # It would match a waiter.
@@ -109,7 +110,10 @@ def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) 
 
 
 def enqueue(store: Store, ticket: LockTicket) -> None:
-    """Add a validated lock request to the wait queue, and grant the lock immediately if possible."""
+    """Add a validated lock request to the wait queue, and grant the lock immediately if possible.
+
+    If the request has to wait, recheck which waiter can acquire the lock, and let the holders inherit its priority.
+    """
     store.locks.tickets.put(ticket)
     if next_grantable(store, ticket.address) is ticket:
         grant(store, ticket)
@@ -191,11 +195,13 @@ def remove_ticket(store: Store, ticket: LockTicket, kind: str, detail: Detail = 
 
     `kind` is the event to emit: `released`, `lost` (the lease ended), `abandoned`, `overdue`, `deadlock` or `broken`.
     """
+    # `ticket.first`, the number of the request's first ticket, identifies the request.
     siblings = [other for other in tickets_of(store, ticket.first) if other is not ticket]
     is_complete = not siblings or is_fully_granted(store, ticket.first)
     _remove_one(store, ticket, kind, detail)
     if not is_complete:
         for other in siblings:
+            # A ticket with a fencing token already holds its lock, so its event is a release.
             _remove_one(store, other, "released" if other.fence else kind, detail)
     elif siblings and siblings[-1].remaining:
         # The request held A and B, for example, and B was just removed. The ticket of A is now the last one, but still
@@ -311,7 +317,8 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
 def inherited_priority(store: Store, party: Party) -> int:
     """Return the highest priority among the waiters for locks that `party` holds.
 
-    The result is `MIN_PRIORITY` if there are none. Rings are skipped, because their `priority` is a position.
+    The result is `MIN_PRIORITY` if there are none. Rings are skipped, because their `priority` is a position. Only
+    the party's first `MAX_INHERITANCE_VISITS` tickets are examined. A ticket holds its lock if it has a `fence`.
     """
     highest = MIN_PRIORITY
     for number in store.locks.index.parties.get(party, ())[:MAX_INHERITANCE_VISITS]:

@@ -97,7 +97,10 @@ def expire_recent(store: Store, timer: tuple[int, int]) -> None:
 
 
 def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name: str, data: bytes) -> ArchivedRecord:
-    """Create an archived record, and keep it among the recent ones. The caller must count its size."""
+    """Add a row to the history, and keep a copy in the replicated state until every peer has stored the row.
+
+    The caller must pass the row's footprint to `retention.count_rows`, so that it counts against the history's limits.
+    """
     store.now.end_seq += 1
     row = ArchivedRecord(store.now.end_seq, retention.current_age(store), namespace, is_failure, task, name, data)
     store.history.recent_records.put(RecentRecord(row, store.now.index, removal_time(store)))
@@ -250,7 +253,7 @@ def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -
 
 
 def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:
-    """Put the journal and the checkpoints of a restored archive back into their usual tables."""
+    """Store a complete copy with the archive's dependency results, and put back the journal and the checkpoints."""
     copy.dependencies = archive.dependencies
     store.history.archive_copies.put(copy)
     if archive.workflow is not None:

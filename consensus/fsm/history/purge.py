@@ -15,9 +15,11 @@ from quorate.scheduling.model.task import TaskId
 
 
 def purge(store: Store, command: PurgeTasks) -> Done:
-    """Delete ended tasks. For each one that was tried, the result has the reason why it stays, or "".
+    """Delete ended tasks, and the copies of their outcomes in the settled conflicts of a reconciliation.
 
-    With `stops_at_obstacle`, the tasks after the first one that exists but cannot be purged are not tried.
+    For each task that was tried, the result has the reason why it stays, or "". With `stops_at_obstacle`, the tasks
+    after the first one that exists but cannot be purged are not tried. The whole command is rejected if its proposer's
+    search of the history is out of date.
     """
     store.check_lookup(command.lookup_index)
     reasons = []

@@ -95,7 +95,7 @@ def footprint_of(row: HistoryRow) -> Footprint:
         # Only a failed run can be retried, so only its dropped signals are counted as waiting for a retry.
         dropped = row.runtime.summary.dropped_signals if row.runtime is not None and row.state is FAILED else 0
         return Footprint(seq, seq, row.namespace, row.is_failure, row.history_bytes, tasks=1, dropped_signals=dropped)
-    # The namespace and the name are also stored in the indexes.
+    # The row is an `ArchivedRecord`. Its namespace and name count several times, because indexes also store them.
     size = _round_to_pages(RECORD_BYTES + 3 * (len(row.namespace) + len(row.name)) + len(row.data))
     return Footprint(seq, seq, row.namespace, row.is_failure, size, named_records=1 if row.name else 0)
 
@@ -142,7 +142,8 @@ def find_floor(store: Store, age: int) -> RetentionFloor:
     the floor of its share to its `end_seq`. `age` is the cluster's age without the downtime that a clock correction has
     disproved, as `current_age` returns it.
     """
-    # A retention period that was extended does not bring back the rows that had expired before.
+    # The `*_kept_from` fields have the lowest `ended_age` that had not expired when the limits last changed. The floor
+    # never falls below the age before that, so a longer retention period does not bring back expired rows.
     history_age = max(age - store.bounds.history_ms, store.now.history_kept_from - 1)
     failure_age = max(age - retention_ms(store, True), store.now.failures_kept_from - 1)
     return RetentionFloor(history_age, failure_age, store.history.index.floors)
@@ -157,6 +158,7 @@ def record_floor(store: Store) -> None:
     clocks = store.now.adjustments
     # Peers delete nothing on account of downtime that a clock correction has disproved or may yet disprove.
     floor = find_floor(store, store.age - clocks.revoked_ms - clocks.unconfirmed_ms)
+    # The floor has the highest expired age of each pool, whereas these fields store the lowest retained age.
     store.now.history_kept_from = floor.history_age + 1
     store.now.failures_kept_from = floor.failure_age + 1
 
@@ -199,8 +201,8 @@ def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> 
 def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
     """Stop counting the oldest block of a share, whose retention period has ended. Delete a share without blocks.
 
-    `timer` is an item of `HistoryPool.expiring`. An empty share is deleted only by a later call, when its `floor_age`
-    has expired too, because peers need its `floor` until then.
+    `timer` is an item of `HistoryPool.expiring`. A share also tells peers which rows a full pool has expired early.
+    An empty share is therefore deleted only by a later call, when the retention period of those rows has ended too.
     """
     _, namespace = timer
     share = store.history.shares.records[is_failure, namespace]
@@ -241,7 +243,11 @@ def _needs_new_block(store: Store, share: HistoryShare, age: int) -> bool:
 
 
 def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
-    """Begin a new block with the given rows, and return its share, which is created if necessary."""
+    """Begin a new block at the position of `footprint`, and return its share, which is created if necessary.
+
+    The caller adds the rows to the block's totals. `age` is the cluster's current age, and the block accepts further
+    rows until `until_age` at the latest.
+    """
     is_failure = footprint.is_failure
     namespace = footprint.namespace
     share = store.history.shares.records.get((is_failure, namespace))
@@ -258,8 +264,10 @@ def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
 def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint: Footprint, change: int) -> None:
     """Add rows to the totals of a block, its share and its pool if `change` is 1, or subtract them if it is -1.
 
-    The caller must have marked the share as changed with `touch`. `edit` would index the whole share again for every
-    task that ends, so `add_usage` updates the totals of the share and its pool directly.
+    The caller must have marked the share as changed with the table's `touch`. The share is then updated in place,
+    because the table's `edit` would index the whole share again for every task that ends.
+
+    Only the block counts dropped signals and named records, which are rows that are looked up by name (see `archive`).
     """
     size_bytes = footprint.size_bytes
     tasks = footprint.tasks
@@ -406,7 +414,11 @@ def _trim_bitmap(store: Store) -> None:
 
 
 def _marks_unexpired_row(store: Store, block: PurgedBlock) -> bool:
-    """Return whether a block of the bitmap marks a row that its share would otherwise still retain."""
+    """Return whether a block of the bitmap marks a row that its share would otherwise still retain.
+
+    `last_seqs` has the newest row that `block` marks in each share. `share.blocks` are not blocks of the bitmap, but
+    the share's retained rows, oldest first.
+    """
     for is_failure, namespace, last_seq in block.last_seqs:
         share = store.history.shares.records.get((is_failure, namespace))
         if share is not None and share.blocks and share.blocks[0].first_seq <= last_seq:

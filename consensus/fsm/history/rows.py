@@ -34,8 +34,8 @@ def add_row(
     `archived_blobs` are the blobs of the task's archive, which the row keeps too. `notify_state` says whether
     dependents must still be told of the end, and `notified_seq` is the last one that was told.
     """
-    # A task that has just ended has no `end_seq` yet, and `archive.save` has just added its archive. The row must join
-    # the archive's block, so that the two expire together. A row from `replace_row` comes later, and cannot.
+    # Rows expire in groups, called blocks. A task without an `end_seq` has just ended, so its archive is in the newest
+    # block, which its row must join to expire at the same time. A row from `replace_row` comes too late for that.
     follows_archive = task.archive is not None and not task.end_seq
     store.now.end_seq += 1
     task.end_seq = store.now.end_seq

@@ -145,7 +145,7 @@ def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
     """Move a scheduled task that is due, or a workflow that can continue, to the ready queue.
 
     `by_timer` says that a timer has made the task due. A workflow records this, because a peer takes only a limited
-    number of the workflows that timers have woken.
+    number of the workflows that timers have woken, so that they leave room for other tasks.
     """
     store.tasks.touch(task.id)
     store.leave(task)

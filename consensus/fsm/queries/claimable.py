@@ -177,6 +177,7 @@ class ClaimableTasks:
         budget = CHECK_BUDGET_BYTES
         while self.unchecked and budget > 0:
             task_class, code = next(iter(self.unchecked.items()))
+            # The arguments matter only if the handler's signature differs between peers or versions.
             reads_arguments = self._router.is_mixed(task_class.handler)
             for key in code.take_unchecked(task_class):
                 task = self._store.by_seq[seq_in(key)]
@@ -195,6 +196,7 @@ class ClaimableTasks:
         if task_class is None:
             return ()
         status = self._statuses[task_class]
+        # `status.code.lacking` maps the sort key of a checked task to the peers that do not have the code for it.
         lacking = () if status.code is None else status.code.lacking.get(start_key(task), ())
         return [pool for pool in status.pools if pool.peer not in lacking] if lacking else status.pools
 
@@ -206,6 +208,7 @@ class ClaimableTasks:
         overtake those that have been waiting.
         """
         store = self._store
+        # `_awaited` contains a namespace while some of its ready tasks wait for its quota.
         if self._awaited and ("namespace", task.namespace) in self._awaited:
             return True
         if store.breaker_index.tripped and breakers.blocks(store, "handler", task.handler):
@@ -241,6 +244,7 @@ class ClaimableTasks:
             return
         self._changed_pools.update(status.counts)  # The tasks are different even if their number is the same.
         if not task_class.keys.head:
+            # The class is empty, so it no longer has any obstacles.
             self._set_obstacles(task_class, status, (), frozenset(), ())
             del self._statuses[task_class]
         elif status.code is None and task_class.may_be_pinned:
@@ -249,7 +253,7 @@ class ClaimableTasks:
         self._count(task_class, status)
 
     def _begin_code_checks(self, task_class: SchedulingClass) -> CodeChecks | None:
-        """Return new checks for a class whose tasks may need different code, or None if all need the same.
+        """Return the state for a `check_code` scan from a class's first task, or None if its tasks need the same code.
 
         Tasks can need different code if the class has had a started workflow, which keeps its version, if a rollout
         selects a version for each task, or if the handler has several signatures that accept different arguments.
@@ -300,8 +304,9 @@ class ClaimableTasks:
     ) -> None:
         """Store the result of evaluating a class, and index the class under the scopes that can change it.
 
-        `pools`, `awaited` and `scopes` are the new values of those fields of `status`. Empty values remove the class
-        from `_awaited` and `_by_scope`. The caller must then call `_count`.
+        The class can run in `pools`. To run on further peers, it needs running attempts to release the quota or
+        resources in `awaited`. A change in one of `scopes` can alter either. Empty values remove the class from
+        `_awaited` and `_by_scope`. The caller must then update the counts with `_count`.
         """
         # `_awaited` counts the classes that wait for each scope. Adjust it for those that this class gains or loses.
         for scope in awaited ^ status.awaited:

@@ -83,7 +83,11 @@ class HoldQueries:
                 yield task
 
     def _waiting_ancestors(self, task: TaskId, awaited: dict[TaskId, set[TaskId]]) -> Iterator[TaskId]:
-        """Yield the chain of workflows that wait for a task, nearest first. `awaited` caches their children."""
+        """Yield the chain of workflows that wait for a task, nearest first.
+
+        A workflow that has ended still counts as waiting for its abandoned children until they have stopped. `awaited`
+        caches the children that each workflow waits for.
+        """
         store = self._store
         for _ in range(MAX_DEPTH):
             parent = self._parent_of(task)

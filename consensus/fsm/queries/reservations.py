@@ -43,7 +43,8 @@ def assignment_candidates(
 
     Only the scheduling classes in `candidates` are searched. The list also includes starved tasks, which have waited
     too long for resources, so that the peer can keep resources free for them. They do not count towards `limit`, and
-    only the first of each class is listed.
+    only the first of each class is listed, for at most `MAX_STARVED_CLASSES` classes. `router` leaves out the tasks
+    that could start but for which the peer lacks the code.
 
     Workflows that their timers have woken form classes of their own. Each such class contributes at most `woken_limit`
     tasks, or any number if that is None.
@@ -97,6 +98,7 @@ def reserving_peer(store: Store, router: ArgumentRouter, task: Task, elapsed: in
             # A peer can start the task right now, so it needs no reservation.
             return ""
         if reason == NO_FREE_PEER:
+            # This peer has enough resources in total, but other tasks are using them.
             suitable.append(session.peer)
     # The affinity depends only on the task and the peer, so all peers choose the same one.
     return by_affinity(task.id, suitable)[0] if suitable else ""

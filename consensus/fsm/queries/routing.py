@@ -73,9 +73,12 @@ class ArgumentRouter:
         return [declaration for declaration in found if declaration is not None]
 
     def signatures(self, handler: str, local: Declaration | None) -> Iterator[Signature | None]:
-        """Yield each signature with which a new task could run, starting with that of the `local` declaration."""
+        """Yield each signature with which a new task could run, starting with that of the `local` declaration.
+
+        None stands for a declaration without a signature, which counts as accepting any arguments.
+        """
         rollout = handler_rollout(self._store, handler)
-        # "" selects the oldest version of each declaration.
+        # A rollout decides which versions of the handler run. Without one, the oldest version runs, which "" selects.
         versions = ("",) if rollout is None else active_variants(rollout)
         for declaration in self.declarations(handler, local):
             yield from (declaration.of_version(version).signature for version in versions)
@@ -126,7 +129,12 @@ class ArgumentRouter:
         return {peer: session for peer, session in sessions.items() if has_version(store, session, task)}
 
     def runnable_keys(self, session: PeerSession, keys: SortedInts) -> Iterable[int]:
-        """Filter the sort keys of one handler's ready tasks, keeping the tasks that the peer has the code for."""
+        """Filter the sort keys of one scheduling class, keeping the tasks that the peer has the code for.
+
+        `keys` must not be empty, because the first task supplies the handler of the class. If that handler has the same
+        signature everywhere, `versions.runnable_keys` checks only the handler version. Otherwise, the route of each
+        task applies too. Both checks may examine only a sample, so the result can omit runnable tasks.
+        """
         store = self._store
         by_seq = store.by_seq
         if not self.is_mixed(by_seq[seq_in(keys.head[0])].current_handler):
@@ -156,6 +164,7 @@ class ArgumentRouter:
                     continue  # The peer has no work yet, so look for some in the next part.
                 budget -= CHECK_OVERHEAD_BYTES + len(task.current_args)
             route = self._cached_route(task)
+            # A route lists the peers that may run the task. Without one, the arguments do not restrict the peers.
             is_runnable = has_version(store, session, task) if route is None else session.peer in route
             if is_runnable:
                 has_found = True

@@ -48,8 +48,8 @@ class QueueQueries:
     def addresses(self, namespace: str | None, after: QueueAddress, limit: int) -> list[QueueAddress]:
         """Return the first `limit` queues that sort after `after`, in one namespace or in all.
 
-        Idle queues come from a cache, so peers can disagree about them.
-        A queue is listed if it has unfinished tasks, a weight or a pause, or has recently had ready tasks.
+        A queue is listed if it has unfinished tasks, a weight or a pause. It is also listed if it has recently had
+        ready tasks, but that information comes from a cache, so peers can disagree about such a queue.
         """
         store = self._store
         found = {*store.ready.cached_queues(), *(address for address, _, _ in queue_counts(store))}
@@ -117,7 +117,10 @@ class CallFilter(msgspec.Struct, frozen=True):
     error: str | None = None
 
     def matches(self, task: Task) -> bool:
-        """Return whether each given criterion is met by the task itself or by one of the calls that made it fail."""
+        """Return whether each given criterion is met by the task itself or by one of the calls that made it fail.
+
+        If the task was skipped because a dependency failed, the causes of that failure count as such calls.
+        """
         calls = (describe_as_call(task), *failed_calls_of(task), *list_skip_causes(task))
         return (
             (self.handler is None or self.handler in [call.handler for call in calls])
@@ -207,9 +210,10 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         return self.awaiting is None or (record is not None and self.awaiting in record.awaited_signals)
 
     def matches(self, task: Task) -> bool:
-        """Return whether a task matches the filter, ignoring the `reason` criterion and `matches_wait`.
+        """Return whether a task matches the filter, ignoring the criteria `reason`, `waiting` and `awaiting`.
 
-        The caller checks `reason`, because the reason why a task is waiting depends on the state of the whole cluster.
+        The caller checks those three, because they need more than the task's record. `reason` depends on the state of
+        the whole cluster, and the other two, which `matches_wait` checks, on the record of the workflow's journal.
         """
         return (
             (self.namespace is None or self.namespace == task.namespace)

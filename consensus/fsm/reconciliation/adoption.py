@@ -74,7 +74,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     else:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
     if task.runtime is not None and task.id in store.tasks.records:
-        # The task is still unfinished, so remove the mark that says that its outcome comes from a minority partition.
+        # The task is still unfinished, so undo the mark with which `_begin` recorded its outcome as an offline result.
         task.runtime.island_stamp = 0
 
 

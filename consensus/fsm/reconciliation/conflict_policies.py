@@ -91,14 +91,14 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
     if offline_result is None or spec is None:
         _escalate(store, conflict, coded("conflict.no_compensation"))
         return
-    result = _store_result(store, conflict.island.result)
+    placeholder_id = _store_result(store, conflict.island.result)
     new = NewTask(
         _new_id(store),
         spec.handler,
-        spec.args.replace(offline_result.task.encode(), result.encode()),  # All task IDs have the same length.
+        spec.args.replace(offline_result.task.encode(), placeholder_id.encode()),  # All task IDs have the same length.
         namespace=conflict.namespace,
         queue=spec.queue,
-        after=(result,),
+        after=(placeholder_id,),
         # An interrupted attempt has no result, but may have had side effects to undo.
         run_after_failure=True,
         timeout_ms=spec.timeout_ms,
@@ -107,7 +107,7 @@ def compensate(store: Store, conflict: ConflictRecord) -> None:
         principal=conflict.principal,
         own_options=("queue", "retry", "timeout"),
     )
-    # If a key was reused, the cluster's task is not the one that is being undone.
+    # The cluster's task becomes the compensation's parent, unless it is a different task that only has the same key.
     _submit(store, new, None if conflict.cause == "key_reused" else current_task(store, conflict))
     conflicts.set_phase(store, conflict, "compensating", new.id)
 
@@ -129,6 +129,7 @@ def _new_id(store: Store) -> TaskId:
     The ID is made unpredictable with the cluster's secret, once there is one. Outside the default shard, it also has
     the shard's tag.
     """
+    # This counter, which also numbers episodes and conflicts, keeps the IDs of the same millisecond distinct.
     store.now.reconciled += 1
     numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
     task = ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
@@ -218,9 +219,10 @@ def _may_have_effects(island: ConflictSide) -> bool:
 
 
 def current_task(store: Store, conflict: ConflictRecord) -> Task | None:
-    """Return the current record of the task whose results conflict, or None if the task has been purged.
+    """Return the current record of the task whose results conflict.
 
-    A task that has left the replicated state is read from the copy in the conflict.
+    A task that has left the replicated state is read from the copy in the conflict. Return None if there is no copy,
+    if the task has been purged, or if a newer task has taken its idempotency key.
     """
     if store.knows_task(conflict.task):
         return store.find_task(conflict.task)
@@ -239,7 +241,11 @@ def accept_island_result(store: Store, conflict: ConflictRecord) -> None:
 
 
 def _replace_result(store: Store, conflict: ConflictRecord, offline_result: OfflineResult, outcome: Outcome) -> None:
-    """Replace the task's outcome with a result from a minority partition if possible, and settle the conflict."""
+    """Replace the task's outcome with an offline result or a merged one, and settle the conflict.
+
+    `outcome` is recorded as the outcome of the conflict, not of the task: "island" or "merged". If the task's outcome
+    cannot be replaced, the conflict is settled as "cluster" instead.
+    """
     try:
         task = _replaceable_task(store, conflict, offline_result)
     except Rejection as rejection:
@@ -349,7 +355,7 @@ def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveCo
     """Reject a resolution that is not possible for a conflict. `keep` is the HTTP field that names the resolution."""
     options = conflict.options or conflicts.DEFAULT_OPTIONS
     if command.resolution == "island" and conflict.offline_result is not None:
-        # This raises `Rejection` if the result cannot be replaced.
+        # This raises `Rejection` if the offline result cannot replace the cluster's outcome.
         _replaceable_task(store, conflict, conflict.offline_result)
     if command.resolution == "compensate" and options.compensation is None:
         raise Rejection("impossible.no_compensation", field="keep")

@@ -84,12 +84,13 @@ def find_in_state(store: Store, offline_result: OfflineResult) -> Task | None:
 def _from_history(store: Store, offline_result: OfflineResult) -> Task | None:
     """Decode the ended task that a peer found in its task history and uploaded along with a result.
 
-    Return None if the record is missing or implausible, has been purged or belongs to another task.
+    Return None if the record is missing, cannot have come from this cluster or has been purged. The record must also
+    match the result's task, by either its ID or its idempotency key.
     """
     if not offline_result.record:
         return None
     task = unpack_task(offline_result.record)
-    new = offline_result.new
+    new = offline_result.new  # This is set only if the task was submitted without a quorum.
     if task.state not in TERMINAL_STATES or not is_plausible(store, task):
         return None
     is_same_key = new is not None and bool(new.key) and (task.namespace, task.key) == (new.namespace, new.key)
@@ -250,6 +251,7 @@ def cluster_side(task: Task) -> ConflictSide:
     """Summarize the cluster's state of a task for a conflict record."""
     # A task whose failure handler is still running has already failed for good.
     state = State.FAILED if task.is_in_failure_handler else task.state
+    # If the attempt ran in a minority partition, the end time that it reported takes the place of `ended_stamp`.
     ended = attempt_end_stamp(task, task.ended_stamp) if task.state in TERMINAL_STATES else 0
     return ConflictSide(state, task.peer, task.attempt, task.started_stamp, ended, task.result, task.error)
 

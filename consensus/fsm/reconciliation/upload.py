@@ -76,6 +76,7 @@ def _reconcile_one(store: Store, episode: ReconciliationRecord, offline_result: 
 
     The result is `adopted` by an unfinished task of the cluster, or `imported` together with a task that is new to the
     cluster. Otherwise, it is a `duplicate`, causes a `conflict`, or is `rejected` because it belongs to another shard.
+    A rejected result is not counted here.
     """
     if _is_foreign(store, offline_result):
         return "rejected"

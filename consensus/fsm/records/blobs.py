@@ -48,7 +48,7 @@ class HistoryBlobs(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
 
 
 class BlobPool:
-    """The blobs to which the failures in the history refer, or its other rows."""
+    """The blobs to which one pool of the history refers. The failures are one pool, and the other rows another."""
 
     def __init__(self) -> None:
         self.rows: SortedIndex[int] = SortedIndex()

@@ -148,7 +148,7 @@ class ConflictIndex:
 
     def __init__(self) -> None:
         self.closed_episodes: SortedIndex[tuple[int, int, EpisodeKey]] = SortedIndex()
-        """(expiry time, number, key) of each network partition that is fully reconciled."""
+        """(expiry time, number, key) of each episode that is fully reconciled."""
         self.settled: SortedIndex[tuple[int, int]] = SortedIndex()
         """(expiry time, number) of each settled conflict."""
         self.disputed: Groups[TaskId, int] = Groups()
@@ -156,7 +156,7 @@ class ConflictIndex:
         self.awaiting: Groups[TaskId, int] = Groups()
         """Conflict numbers by the ID of the task that they await."""
         self.due: SortedSet[int] = SortedSet()
-        """IDs of the conflicts whose resolution can continue, because the task that they waited for has ended."""
+        """The numbers of the conflicts whose resolution can continue, because the task that they await has ended."""
         self.size = 0
         """Total size of all conflicts, in bytes."""
 
@@ -165,7 +165,11 @@ class ConflictIndex:
             self.closed_episodes.adjust((record.until, record.number, record.key), change)
 
     def adjust_conflict(self, conflict: ConflictRecord, change: int, *, is_awaited_live: bool) -> None:
-        """Add or remove a conflict. `is_awaited_live` says whether the task that it awaits is unfinished."""
+        """Add a conflict to the index if `change` is 1, or remove it if `change` is -1.
+
+        `is_awaited_live` says whether `conflict.awaits` is unfinished. That is the conflicting task itself, or a merge
+        or compensation task.
+        """
         self.size += change * conflict.size
         if conflict.until:  # Only a settled conflict has an expiry time.
             self.settled.adjust((conflict.until, conflict.number), change)

@@ -156,6 +156,7 @@ class LockIndex:
 
     def __init__(self) -> None:
         self.holders: Groups[Address, int] = Groups()
+        """The `LockTicket.number` of each holder. An `Address` identifies a lock, here and below."""
         self.taken: Counts[Address] = Counts()
         """The total number of permits that the holders have."""
         self.waiters: LargeGroups[Address, tuple[int, int]] = LargeGroups()
@@ -163,6 +164,7 @@ class LockIndex:
         self.addresses: SortedSet[Address] = SortedSet()
         """The locks that have holders or waiters."""
         self.by_identity: Lookup[TicketKey, int] = Lookup()
+        """Maps each `LockTicket.identity` to the ticket's number, to detect an owner's repeated request for a lock."""
         self.parties: Groups[Party, int] = Groups()
         """For each lock owner, the numbers of its `LockTicket` records."""
         self.revoked: Groups[str, int] = Groups()

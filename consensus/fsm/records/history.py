@@ -129,7 +129,11 @@ class HistoryIndex:
         return self._copied_floors
 
     def adjust(self, share: HistoryShare, change: int) -> None:
-        """Add a share to the totals, the expiry queue, the rankings and the floors, or remove it."""
+        """Add a share to the index if `change` is 1, or remove it if `change` is -1.
+
+        A share's *floor* is the position in completion order (`end_seq`) up to which its rows have expired early for
+        lack of capacity. It is 0 if none has.
+        """
         pool = self.pool_of(share.is_failure)
         pool.size_bytes += change * share.size_bytes
         pool.tasks += change * share.tasks
@@ -138,7 +142,7 @@ class HistoryIndex:
             ranking.forget(share.namespace)
             if change > 0:
                 ranking.changed[share.namespace] = share
-        if share.floor:  # A lack of capacity has expired the rows up to this `end_seq`.
+        if share.floor:
             self._copied_floors = None  # `floors` makes a new copy, because other threads may still use the old one.
             if change > 0:
                 self._floors[share.id] = share.floor

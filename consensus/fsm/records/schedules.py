@@ -65,8 +65,9 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     def can_expire(self, peer: str, *, is_member: bool) -> bool:
         """Return whether an offline peer's declaration of this schedule may be dropped.
 
-        A declaration is `outdated` if another peer has stopped declaring the schedule in the meantime. A paused
-        schedule is kept even then, so that it is still paused if the member returns with the same code.
+        It may always be dropped if the peer has left the cluster. A member's declaration must be `outdated`, which
+        means that another peer has stopped declaring the schedule in the meantime. A paused schedule is kept even then,
+        so that it is still paused if the member returns with the same code.
         """
         source = self.source_of(peer)
         if source is None:
@@ -107,7 +108,10 @@ class ScheduleIndex:
         A task in `retries` is not listed for itself.
         """
         self.retries: LargeGroups[str, tuple[int, int]] = LargeGroups()
-        """The `key_turn` and `seq` of the manual retries that wait until their schedule has no other run."""
+        """The manual retries that wait until their schedule has no other run, by the full name of that schedule.
+
+        Each item has the task's position among the waiting ones (`key_turn`), and its `seq`.
+        """
         self.retryable: SortedSet[str] = SortedSet()
         """The full names of the schedules that have `retries` and no `runs`."""
         self.stalled: Lookup[Address, ScheduleRecord] = Lookup()
@@ -145,7 +149,10 @@ class ScheduleIndex:
             self.releasable.include(schedule.address, full_name not in self.runs)
 
     def adjust_task(self, task: Task, change: int) -> None:
-        """Add or remove an unfinished task that a schedule has created."""
+        """Add an unfinished task of a schedule to the indexes if `change` is 1, or remove it if `change` is -1.
+
+        The task has a `key_turn` if it is a manual retry that waits until its schedule has no other run.
+        """
         self.live.adjust(task.schedule, task.seq, change)
         if task.key_turn:  # A manual retry that waits for its turn does not count as a run yet.
             self.retries.adjust(task.schedule, (task.key_turn, task.seq), change)

@@ -80,6 +80,7 @@ def rank_offset_of(task: Task) -> int:
     rank and gets an offset of 0, so it goes last within its priority.
     """
     if task.deadline_ms and priority_offset_of(task) > 0:
+        # The priority offset grows as the deadline approaches, so a positive one is taken to mean that it is near.
         rank = 0  # A near deadline goes before every rank.
     else:
         rank = task.start_rank or RANK_LIMIT
@@ -93,7 +94,11 @@ def effective_priority(task: Task) -> int:
 
 
 def sort_priority(task: Task) -> int:
-    """Return the priority by which a task is sorted. The offset from a priority plugin replaces the task's priority."""
+    """Return the priority by which a task is sorted: `PROMOTED`, or else the higher of its own and its inherited one.
+
+    If a priority plugin has given the task an offset, 0 replaces both of these priorities. The offset orders the task
+    instead, by shifting the time at which it became ready.
+    """
     if task.runtime is not None and task.runtime.position.is_promoted:
         return PROMOTED
     if task.options is not None and task.options.priority_offset_ms is not None:

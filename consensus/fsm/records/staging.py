@@ -39,6 +39,8 @@ class StagedTask(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
 
 
 class StagingIndex:
+    """Finds the staged tasks of each parent, and counts what they reserve before they are created."""
+
     def __init__(self) -> None:
         self.due: SortedIndex[tuple[int, TaskId]] = SortedIndex()
         """(fencing token, parent) of the ended attempts whose staged tasks housekeeping must create or discard."""
@@ -47,7 +49,10 @@ class StagingIndex:
         self.needed: Counts[TaskId] = Counts()
         """The number of staged tasks that keep each task in the replicated state. See `StagedTask.needed`."""
         self.keys: dict[str, Counts[tuple[TaskId, bytes]]] = {}
-        """(parent, digest) of the staged tasks with each idempotency key, by its `name_submission`."""
+        """(parent, request hash) of the staged tasks with each idempotency key, to detect its reuse by another request.
+
+        The dictionary key is `name_submission(namespace, idempotency key)`.
+        """
         self.namespaces: Counts[str] = Counts()
         """The number of staged tasks in each namespace, which already count towards its quota."""
         self.throttles: Counts[ThrottleKey] = Counts()

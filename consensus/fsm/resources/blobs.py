@@ -2,7 +2,8 @@
 
 Invariants:
 - A command that refers to an unregistered blob is rejected, so the log orders every use against the deletion.
-- So is one whose blob still awaits its copies. Its proposer may have counted those of an earlier, deleted upload.
+- A command is also rejected if a majority of the voters has not yet copied its blob. The proposer may have counted the
+  copies of an earlier upload of that blob, which has been deleted.
 - A blob is deleted only at the end of a log entry, so a reference can move from one record to another.
 """
 
@@ -130,10 +131,11 @@ def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
 
 
 def hasten_uploads(store: Store) -> None:
-    """Shorten the wait of all pending uploads to `ERASURE_UPLOAD_MS`, because an erasure has begun.
+    """Make all pending uploads expire within `ERASURE_UPLOAD_MS`, because the peers must erase purged data from disk.
 
-    An unused upload can be a copy of a purged value. If the command for an upload arrives after the blob has been
-    deleted, it is rejected, and its sender uploads the blob again.
+    An upload is pending until a command refers to its blob. Until then, it keeps the blob from being deleted, and that
+    blob can be a copy of a purged value. A command that arrives after the deletion is rejected, and its sender uploads
+    the blob again.
     """
     deadline = store.now.elapsed + ERASURE_UPLOAD_MS
     for record in [record for record in store.blobs.records.values() if record.until_elapsed > deadline]:
@@ -144,8 +146,8 @@ def hasten_uploads(store: Store) -> None:
 def _count_upload(store: Store, record: BlobRecord, change: int) -> None:
     """Add a pending upload of a blob if `change` is 1, or end one if it is -1.
 
-    Pending uploads keep the blob without a reference until `until_elapsed`. All of them share that deadline, and each
-    new upload extends it.
+    An upload is pending until a command refers to the blob. Meanwhile, it protects the blob from deletion, at most
+    until `until_elapsed`. All pending uploads of a blob share that deadline, and each new upload extends it.
     """
     with store.blobs.edit(record):
         if change > 0:

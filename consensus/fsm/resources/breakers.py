@@ -82,7 +82,8 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
 def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, totals: WindowTotals) -> None:
     """Count the outcome of the attempt with the token `fence` in one breaker, and open or close it.
 
-    A breaker is closed by deleting its record. While it is open or half-open, only the outcomes of its probes count.
+    `totals` is that single outcome: `SUCCEEDED` or `FAILED`. While a breaker is open or half-open, only the outcomes of
+    its probes count. It is closed by deleting its record.
     """
     rule = rule_of(store, kind, name)
     if rule is None:
@@ -175,7 +176,10 @@ def on_timer(store: Store, breaker: Breaker) -> None:
 
 
 def _set_state(store: Store, breaker: Breaker, state: BreakerState, due: int) -> None:
-    """Open a breaker or make it half-open. Its window and its probes start afresh."""
+    """Open a breaker or make it half-open. Its sliding window (`slots`) and its probes start afresh.
+
+    `due` is the monotonic time at which an open breaker becomes half-open. It is 0 for a half-open breaker.
+    """
     with store.breakers.edit(breaker):
         breaker.state = state
         breaker.since = store.now.stamp

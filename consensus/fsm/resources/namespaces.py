@@ -58,8 +58,8 @@ def check_quotas(store: Store, tasks: Iterable[NewTask], *, is_only_child: bool 
     """Reject new tasks that would exceed a quota of any of their namespaces.
 
     `is_only_child` says that a workflow without unfinished children submits exactly one. That child may exceed the
-    `live` quota if started workflows and throttled tasks alone fill it. Otherwise, every workflow would wait for room
-    for its next call, and none could end to make that room.
+    quota of unfinished tasks (`live`) if started workflows and throttled tasks alone fill it. Without this exemption,
+    every workflow would wait for room for its next call, and none could end to make that room.
     """
     for namespace, count in _count_by_namespace(store, tasks):
         _check_quota(store, namespace, count, is_only_child)

@@ -16,7 +16,7 @@ TEXT_CHARS = 500
 
 
 def pause(store: Store, command: Pause) -> None:
-    """Pause the start of new tasks in the given scope, or update the reason if that scope is already paused.
+    """Pause the start of new attempts in the given scope, or update the reason if that scope is already paused.
 
     If the command drains a peer, it also sets a new deadline for that peer's running attempts to finish.
     """

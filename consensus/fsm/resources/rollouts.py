@@ -49,7 +49,8 @@ def set_rollout(store: Store, command: SetRollout) -> None:
             changed.old_stats = known.old_stats
             changed.new_stats = known.new_stats
         elif same_variants:
-            # The buckets of the window belong to the old rule.
+            # The rule for automatic rollback has changed. Keep the totals, but drop the recent outcomes, which were
+            # counted for the time window of the old rule.
             changed.old_stats = _without_window(known.old_stats)
             changed.new_stats = _without_window(known.new_stats)
     store.rollouts.put(changed)
@@ -127,7 +128,8 @@ def override_version(store: Store, task: Task, version: str) -> None:
 def _covers(rollout: RolloutRecord, task: Task) -> bool:
     """Return whether a rollout applies to the task.
 
-    A rollout of a placement strategy does not apply to a task that names its own strategy.
+    A rollout of a placement strategy does not apply to a task that names its own strategy. A rollout of a policy or a
+    flag applies to every task.
     """
     if rollout.kind == "handler":
         return rollout.name == task.current_handler
@@ -139,7 +141,8 @@ def _covers(rollout: RolloutRecord, task: Task) -> bool:
 def record_outcome(store: Store, task: Task, outcome: Literal["succeeded", "failed", "lost"]) -> None:
     """Add an attempt's outcome to the statistics of each rollout that applies to its task.
 
-    Call this before `task.peer` is cleared.
+    A failed or lost attempt of the new variant can trigger an automatic rollback. Call this before `task.peer` is
+    cleared, because the scope of a rollout can depend on the peer.
     """
     for name, rollout in sorted(store.rollouts.records.items()):
         if rollout.state != "in_progress" or not _covers(rollout, task) or not in_scope(rollout, task, task.peer):
@@ -167,7 +170,11 @@ def _find_stats(store: Store, rollout: RolloutRecord, task: Task) -> VariantStat
 
 
 def _count(store: Store, rollout: RolloutRecord, stats: VariantStats, task: Task, outcome: str) -> None:
-    """Add an outcome to the totals of a variant, and to its window if the rollout can roll back by itself."""
+    """Add an attempt's outcome to the totals of a variant.
+
+    If the rollout has a rule for automatic rollback, also add it to the rule's sliding window, `stats.slots`. There,
+    an attempt that was lost because its peer failed counts as a failure.
+    """
     has_succeeded = outcome == "succeeded"
     if has_succeeded:
         stats.succeeded += 1
@@ -198,7 +205,7 @@ def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
 
 
 def _finish(store: Store, rollout: RolloutRecord, state: RolloutState, principal: str, reason: Detail) -> None:
-    """Move a rollout to its final state. Its totals stay, but its windows are no longer needed."""
+    """Move a rollout to its final state. Keep its totals, but drop the recent outcomes for automatic rollback."""
     # The state decides which version a task needs, so `edit` makes the peers check the handler's ready tasks again. It
     # also marks the record as changed, which covers the assignments after the block.
     with store.rollouts.edit(rollout):
@@ -231,7 +238,10 @@ def _emit(store: Store, rollout: RolloutRecord, action: str, principal: str, det
 
 
 def _describe(command: SetRollout) -> Message:
-    """Describe the share and the scope of a rollout for its history."""
+    """Return the message for `RolloutRecord.history` that says which tasks use the new variant.
+
+    `command.share` is the proportion of those tasks, in hundredths of a percent.
+    """
     variant = command.new
     percent = f"{command.share / 100:g}"
     namespaces = ", ".join(command.namespaces)

@@ -91,7 +91,8 @@ class PeerFailureTables:
 class ReconciliationTables:
     """The network partitions whose results were uploaded, and the conflicts that those results have caused.
 
-    Invariant: a conflict that awaits a task is in `index.due` exactly while that task is not unfinished.
+    Invariant: a conflict that awaits a task is in `index.due`, which means that its resolution can continue, exactly
+    while that task is absent from `tasks`, the IDs of the unfinished tasks.
     """
 
     def __init__(self, tasks: Container[TaskId], blobs: BlobIndex) -> None:

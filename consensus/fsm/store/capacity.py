@@ -115,11 +115,11 @@ def slot_usage(store: Store, session: PeerSession, for_async: bool) -> SlotUsage
         running = session.running
         limit = session.slots
     # Sync handlers need a thread each. Their slots beyond the threads hold only prefetched attempts.
-    workers = min(info.threads, limit) if info.threads and not for_async else limit
+    max_executing = min(info.threads, limit) if info.threads and not for_async else limit
     # A claim is checked only against the peer's total, so async attempts may occupy slots of the sync limit, or the
     # reverse. The free slots of one kind are therefore also limited by the free slots in total.
     free = min(limit - running, session.slots - session.running)
-    return SlotUsage(running, free, workers)
+    return SlotUsage(running, free, max_executing)
 
 
 def _count_async_attempts(store: Store, peer: str) -> int:

@@ -165,7 +165,7 @@ class FairScheduler(Generic[C]):
     def _merge_keys(
         self, order: Iterable[tuple[int, str]], keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]
     ) -> Iterator[int]:
-        """Yield the keys of several members as if each yielded task were started and charged to its member.
+        """Yield the sort keys of several members' ready tasks, as if each task were started and charged in turn.
 
         `order` has the members, least served first. Each is examined only when its turn comes, so that taking a few
         keys is cheap however many members there are.
@@ -198,7 +198,7 @@ class FairScheduler(Generic[C]):
         self.clock = self._stored_time(self._clock_key)
         for member in self.members.values():
             member.virtual_time = self._stored_time(self._key(member.name))
-        if len(self.members) > 1:
+        if len(self.members) > 1:  # A single member competes with nobody, and is not indexed.
             self._index_members()
 
     def restore_idle(self, name: str, virtual_time: int) -> None:

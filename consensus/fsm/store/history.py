@@ -67,7 +67,8 @@ class HistoryTables:
 
     def complete_notifications(self, ended: Tombstone) -> None:
         """Record that all dependents of an ended task have been notified."""
-        # `edit` would add the tombstone to the expiry queue a second time.
+        # `touch` only announces the change to the table. `tombstones.edit` would also update the queues, but would add
+        # the tombstone to the expiry queue a second time.
         self.tombstones.touch(ended.id)
         ended.notify_state = NotifyState.COMPLETE
         self.notify_queue.remove((ended.end_seq, ended.id))
@@ -96,9 +97,9 @@ class HistoryTables:
         self.tombstone_expiry = deque(sorted(self.tombstone_expiry, key=itemgetter(2)))
 
     def _index_tombstone(self, tombstone: Tombstone, change: int) -> None:
-        """Count a tombstone, let it hold its task's idempotency key, and queue its notifications and its expiry.
+        """Count a tombstone's bytes and blob references, index its idempotency key, and queue its notifications.
 
-        `change` is 1 when the tombstone enters its table, and -1 when it leaves, which reverses all this.
+        `change` is 1 when the tombstone enters its table, which also schedules its expiry, and -1 when it leaves.
         """
         if tombstone.result and REFERENCE_MARKER in tombstone.result:
             self._blobs.count(tombstone.id, tombstone.result, change)
@@ -122,7 +123,8 @@ class HistoryTables:
     def _index_recent(self, recent: RecentRecord, change: int) -> None:
         """Count a recent record, index it by its name and queue its expiry, or reverse this if `change` is -1.
 
-        A recent record keeps an archived row in the replicated state until every peer has it in its history.
+        A recent record keeps a row that is not a task, such as an idempotency key, in the replicated state until every
+        peer has the row in its history. The parts of a task's archive have no name, because they are found by number.
         """
         row = recent.row
         self.recent_bytes += change * (len(row.name) + len(row.data))
@@ -133,7 +135,10 @@ class HistoryTables:
             self._expect_removal(recent.until_elapsed)
 
     def _index_copy(self, copy: ArchiveCopy, change: int) -> None:
-        """Count the copy of an archive, keep the blobs of its dependencies' results, and queue its expiry."""
+        """Add the copy of an archive to the indexes if `change` is 1, or remove it if `change` is -1.
+
+        An indexed copy counts in the byte totals, is queued for expiry, and keeps the blobs of its dependency results.
+        """
         self.recent_bytes += change * copy.size_bytes
         self.live_bytes += change * copy.size_bytes
         self.copy_expiry.adjust((copy.until_elapsed, copy.task), change)

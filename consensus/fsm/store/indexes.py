@@ -74,6 +74,8 @@ class TaskTimers:
         timer = task.due_ms << SEQ_BITS | task.seq  # This is `with_seq`, inlined because every attempt needs it.
         if change > 0:
             timers.add(timer)
+            # Only a timeout needs this call, because housekeeping checks `delays` and `starts` after every log entry.
+            # Their times are on other clocks, but can at worst cause an early check.
             self.expect(task.due_ms)
         else:
             timers.remove(timer)
@@ -90,7 +92,7 @@ class TaskTimers:
             self.deadlines.adjust(with_seq(task.deadline_ms, task.seq), change)
         if limits.total_due:
             self.totals.adjust(with_seq(limits.total_due, task.seq), change)
-            self.expect(limits.total_due)
+            self.expect(limits.total_due)  # Housekeeping skips timeouts until the earliest time passed to `expect`.
         if limits.expires_at_age:  # An expiry that was given as a duration must not move when the clocks are set.
             self.relative_expiries.adjust(with_seq(limits.expires_at_age, task.seq), change)
         elif limits.expires_at_ms:
@@ -132,7 +134,7 @@ class KeyIndex:
 
     def get(self, key: Key) -> TaskId | None:
         """Return the ID of the task that has a key, or None."""
-        # The key of a packed task is in `_by_hash`, and every other key is in `_by_key`.
+        # The key of a packed task is in `_by_hash`, unless its hash was already taken. Every other key is in `_by_key`.
         task = self._by_key.get(key)
         if task is not None or not self._by_hash.size:
             return task

@@ -206,8 +206,8 @@ class ReadyQueue:
         each log entry.
         """
         # The key of a task without options is built inline, because most tasks are of that kind.
-        is_plain = task.options is None and task.runtime is None
-        key = (task.namespace, task.queue, task.handler) if is_plain else _class_key(task)
+        has_simple_key = task.options is None and task.runtime is None
+        key = (task.namespace, task.queue, task.handler) if has_simple_key else _class_key(task)
         task_class = self._classes.get(key) or self._create_class(key, task)
         # A started workflow keeps its handler version, so the tasks of its class may need different code.
         if task.runtime is not None and task.runtime.has_journal:
@@ -373,6 +373,7 @@ class ReadyQueue:
             elif kind == "queue":
                 self._namespace_node(namespace).scheduler.restore_idle(queue, share.virtual_time)
             elif kind == "queue_clock":
+                # This record has the highest virtual time at which a task of the namespace's queues has started.
                 self._namespace_node(namespace)  # Create its scheduler, so that the loop below restores the clock.
         self._scheduler.restore()
         for parent in self._namespaces.values():

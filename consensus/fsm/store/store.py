@@ -319,7 +319,8 @@ class Store(Tables):
         return of_tasks + self.locks.live_bytes + self.barriers.live_bytes
 
     def begin_entry(self) -> None:
-        """Prepare for the changes of one log entry."""
+        """Prepare for the changes of one log entry, and reset the attributes that describe only the current entry."""
+        # Every entry changes `now`, which is the only record of this table and has the key "".
         self.counters.touch("")
         self.tasks.records.is_applying = True
         self.output = ApplyResult()
@@ -328,10 +329,10 @@ class Store(Tables):
         self.is_routine = True
 
     def end_entry(self) -> None:
-        """Pack the tasks that were only read, and update the state hash if many records have changed.
+        """Finish a log entry: limit the number of unpacked tasks, and update the state hash if many records changed.
 
-        Reading a packed task during a log entry unpacks it, so this bounds the memory that such tasks take. See
-        `task_records.py`.
+        While `is_applying` is set, every packed task that is read stays unpacked, because the reader may change it. If
+        too many are now unpacked, `trim_cache` packs the unchanged ones again.
         """
         self.tasks.records.is_applying = False
         self.tasks.records.trim_cache(self.tasks.touched)
@@ -569,7 +570,7 @@ class Store(Tables):
             self.held.adjust(task, change)
 
     def _index_ready(self, task: Task, change: int) -> None:
-        """Add a ready task to the ready queue or to its throttle's queue, or remove it.
+        """Add a ready task to the ready queue or to its throttle's queue if `change` is 1, or remove it if it is -1.
 
         A task is in no queue while it waits for its turn (`key_turn`) behind another task with its unique key or
         schedule, or while it waits for a stopping attempt. A workflow that already holds its throttle needs no

@@ -26,8 +26,8 @@ class UniqueKeys:
         self.holders: Groups[UniqueKey, int] = Groups()
         """The `seq` of the tasks that have each key now.
 
-        A key has two holders while a debounced task waits for the previous one, while a handler's result replaces its
-        own task, or if a result from a minority partition revives an ended task.
+        A key has two holders while a debounced task waits for the previous one, while a task's result is committed
+        with a new task that has the same key, or if a result from a minority partition revives an ended task.
         """
         self.waiting: LargeGroups[UniqueKey, tuple[int, int]] = LargeGroups()
         """The `key_turn` and `seq` of the tasks that wait until their key has no holder."""
@@ -95,7 +95,7 @@ class TaskGraph:
 
 
 class HeldTasks:
-    """The `reason` of each task for which `is_held` is true.
+    """The `reason` of held tasks: by namespace if they are parked, and by root if they have a parent or a schedule.
 
     Invariant: no group is empty, so both indexes are empty while nothing is held.
     """

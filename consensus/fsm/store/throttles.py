@@ -96,8 +96,9 @@ class ThrottleIndex:
             raise Rejection("too_many_throttles", field="throttle", count=new_count, limit=THROTTLES_MAX)
 
     def adjust(self, task: Task, change: int) -> None:
-        """Register an unfinished task with its throttle, or unregister it after `Store.leave`.
+        """Add a task to its throttle's count of unfinished tasks (`change` is 1), or remove it (-1).
 
+        Removing the last task can delete the throttle, so `Store.leave` must first take the task out of its queue.
         The limits in a new task's options replace the throttle's limits, except while a snapshot is restored.
         """
         if (limits := task.throttle) is None:
@@ -255,7 +256,10 @@ class ThrottleIndex:
         self._loading = True
 
     def end_loading(self) -> None:
-        """Complete a restore by admitting tasks. No deadlock is suspected, because a snapshot cannot contain one."""
+        """Complete the restore of a snapshot by admitting as many tasks as each throttle allows.
+
+        The restored waits need no deadlock check, because each log entry ends the deadlocks that it has formed.
+        """
         self._loading = False
         for key in sorted(self._table.records):
             self._rebalance(key)

@@ -74,7 +74,7 @@ def allowed_versions(store: Store, task: Task, session: PeerSession) -> list[str
 
 
 def missing_versions(rollout: RolloutRecord, sessions: Mapping[str, PeerSession]) -> list[str]:
-    """Return the handler versions that a rollout needs but that none of the peers it applies to provides."""
+    """Return the handler versions that a rollout needs, but that no eligible peer provides."""
     if rollout.kind != "handler":
         return []
     applies_to_all_peers = rollout.state != "in_progress" or not rollout.peers

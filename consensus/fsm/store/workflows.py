@@ -56,7 +56,7 @@ class WorkflowTables:
             self.chunks.touch((record.task, last.number))
             last.count += 1
             last.data += data
-            # `touch` does not run the index, so the references of the new entry are counted here.
+            # Unlike `put`, `touch` does not call `_index_chunk`, so the new entry's blob references are counted here.
             if REFERENCE_MARKER in data:
                 self._blobs.count(record.task, data, 1)
         record.length += 1
@@ -116,7 +116,11 @@ class WorkflowTables:
         self.live_bytes += change * UPDATE_BYTES
 
     def _index_abandoned(self, record: AbandonedChildren, change: int) -> None:
-        """Let an ended workflow hold its throttle, and count as a run of its schedule, until its children stop."""
+        """Add an ended workflow's abandoned children to the indexes if `change` is 1, or remove them if it is -1.
+
+        While the record is indexed, the workflow still holds its throttle and counts as a run of its schedule.
+        `abandoning` lists the workflows whose children housekeeping has yet to cancel.
+        """
         self._throttles.adjust_holder(record.throttle, record.parent, change)
         if record.to_cancel:
             self.abandoning.adjust(record.parent, change)

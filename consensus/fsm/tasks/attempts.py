@@ -57,7 +57,7 @@ def finish(store: Store, command: Finish) -> Done | None:
     # keeps its locks until then. Effects come only with a result, which means that the handler has returned.
     if command.is_running and not has_effects:
         transitions.keep_until_stopped(store, task, needs_stack=False)
-    elif store.leases.requests:
+    elif store.leases.requests:  # There is nothing to release if no lease has a lock ticket or a barrier arrival.
         release_attempt_locks(store, attempt_lease(task))
     if failure is not None:
         # Effects that exceed a limit would exceed it in every retry too.
@@ -141,7 +141,7 @@ def make_ready(store: Store, command: MakeReady) -> None:
 def _end_hold(store: Store, task: Task, command: MakeReady) -> None:
     """End the hold of one task, and queue it with the start time that the command gives, if any."""
     store.tasks.touch(task.id)
-    store.leave(task)
+    store.leave(task)  # This removes the task from the indexes of its current state.
     task.peer_failures = 0
     if task.reason == transitions.NEEDS_INTERVENTION:
         # The task was held instead of failed, so it needs new retries and a new total timeout.
@@ -165,7 +165,7 @@ def set_priority(store: Store, command: SetPriority) -> None:
         task.priority = command.priority
         if task.runtime is not None:
             task.runtime.inherits_priority = False
-        # The offset comes from a priority plugin. It is replaced too, but a task gets no options only to store None.
+        # The offset comes from a priority plugin. Replace it too, but do not create `options` just to store None.
         if task.options is not None or offset_ms is not None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)

@@ -32,7 +32,7 @@ def save(store: Store, command: SaveCheckpoint) -> Done:
 
 
 def validate(store: Store, checkpoint: Checkpoint) -> None:
-    """Check a checkpoint's size and checksum without changing the state."""
+    """Reject a checkpoint that is too large, has a wrong checksum, or does not fit into the cluster's storage."""
     bounds = store.bounds
     # The limit on one checkpoint includes the blobs that it refers to. The cluster's total counts only stored bytes.
     size = len(checkpoint.state)

@@ -66,8 +66,9 @@ def claim(store: Store, command: Claim) -> Done:
 def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None:
     """Give a ready task the throttle that its current handler declares.
 
-    A task lacks it if it was accepted before the declaration, or if it is to run its failure handler. A workflow
-    that has already started becomes a holder at once, even beyond the limit.
+    A task lacks that throttle if it was accepted before the declaration, or if its current handler is now its failure
+    handler. A workflow that has already started counts against the throttle from now until it ends, even if that
+    exceeds the limit.
     """
     if declared is None or task.throttle == declared:
         return

@@ -86,7 +86,7 @@ def restart_total_timeout(store: Store, task: Task) -> None:
     This is called when an operator makes the task ready.
     """
     if task.runtime is None or task.runtime.limits.total_due:
-        return  # The task has no total timeout, or the timeout has not fired yet, which would clear `total_due`.
+        return  # The task has no total timeout, or it is still counting down. `total_due` is 0 once it has fired.
     if task.runtime.is_cancelling or task.is_in_failure_handler:
         return  # The total timeout does not apply to a cleanup or to a failure handler.
     with store.timers.edit_limits(task):
@@ -106,7 +106,8 @@ def enforce_total_timeout(store: Store, task: Task) -> None:
 def enforce_deadline(store: Store, task: Task) -> None:
     """Cancel a task that has reached its deadline, or give it the highest priority, as its options specify."""
     if task.options is not None and task.options.at_deadline == "cancel":
-        # Show the cancellation among the task's recovery decisions.
+        # Show the cancellation among the task's recovery decisions. No strategy can plan "cancel", so "fail" is only a
+        # placeholder, which `action` replaces.
         add_plan(store, task, PlannedRecovery("deadline", "fail", BUILT_IN), action="cancel")
         endings.cancel_gracefully(store, task, DEADLINE)
         return

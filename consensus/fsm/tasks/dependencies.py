@@ -23,7 +23,7 @@ MAX_EARLY_NOTIFICATIONS = 256
 
 
 def notify_early(store: Store, task: Task) -> None:
-    """Perform the pending notifications now, until `task` is no longer blocked.
+    """Perform the pending notifications now, until `task` is no longer blocked or the log entry's limit is reached.
 
     Housekeeping runs after all commands of a log entry. That is too late for a claim that follows the completion of the
     task's last dependency in the same entry. Notifications keep their order, so other tasks may be notified first.
@@ -75,6 +75,7 @@ def fail_dependent(store: Store, task: Task, ended: Tombstone) -> None:
         dependency = ended.record if ended.namespace == task.namespace else None
         if dependency is not None:
             # Copy the causes of the dependency's failure, so that a bulk retry of such a cause finds this task too.
+            # If the dependency was itself skipped because of a failed dependency, pass on the causes that it copied.
             store.tasks.touch(task.id)
             runtime_of(task).skipped_for = list_skip_causes(dependency) or list_causes(dependency)
     else:

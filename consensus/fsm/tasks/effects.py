@@ -66,6 +66,8 @@ class StagedEffects(msgspec.Struct):
         """
         if stages := [op for op in staged if isinstance(op, StageTasks)]:
             tasks = tuple([new for stage in stages for new in stage.tasks])
+            # The peer has looked up finished dependencies (`found`) in its history, at the log index `lookup_index`.
+            # The oldest lookup decides whether that information is outdated.
             found = tuple([dependency for stage in stages for dependency in stage.found])
             lookup_index = min([stage.lookup_index for stage in stages])
             self.tasks = plan_submission(self.store, tasks, lookup_index, found, ending=self.task)
@@ -91,8 +93,8 @@ class StagedEffects(msgspec.Struct):
 
     def _held_ticket(self, op: StagedRelease) -> LockTicket:
         """Return the lock that a staged release names, or reject the release if this attempt does not hold it."""
-        numbers = self.store.leases.requests.get(self.lease, [])
-        ticket = find_holder(self.store, (op.kind, op.namespace, op.name), op.fence, numbers)
+        own_ticket_numbers = self.store.leases.requests.get(self.lease, [])
+        ticket = find_holder(self.store, (op.kind, op.namespace, op.name), op.fence, own_ticket_numbers)
         if ticket is None or ticket.lease != self.lease:
             raise Rejection("not_held.owner", kind=op.kind, name=op.name, fence=op.fence)
         return ticket

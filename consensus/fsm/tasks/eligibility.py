@@ -48,7 +48,8 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
 def class_blocking_reason(store: Store, task: Task, session: PeerSession | None) -> str:
     """Return why a ready task cannot start, or "", without checking the handler version.
 
-    Unlike the version check, the result holds for all tasks that share this task's queue, handler and requirements.
+    For a task in the ready queue, the result holds for its whole scheduling class, whose tasks may need different
+    versions. A task that waits for its turn or for a stopping attempt is not in that queue, and has its own reason.
     """
     if store.shard.records and is_replaced(store):
         return "wrong_shard"  # Another Raft group serves this shard now.

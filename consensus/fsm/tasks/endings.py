@@ -53,7 +53,7 @@ def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) 
 def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     """Move a task to a terminal state, and queue its final record to be written to the task history.
 
-    Every task passes here, so each optional feature is skipped without a call while it is unused.
+    This runs for every task, so it saves function calls by first checking whether each optional feature is in use.
     """
     if task.runtime is not None:
         close_plan(task, "ended")
@@ -75,7 +75,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
         store.pass_on_unique_key(unique_key)
 
     dependencies = _keep_dependencies(store, task) if state is FAILED else []
-    # This selects the retention of failures, which a task also gets if the retry of another task may need it.
+    # `is_failure` selects the pool of the history. It is also true for a task that the retry of another task may need.
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
     # If the task has dependents, their notification is pending until housekeeping has told them all.
@@ -87,7 +87,11 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
 
 
 def _update_workflows(store: Store, task: Task) -> None:
-    """Close the journal of an ending task if it is a workflow, and tell the workflow that has called it."""
+    """Apply the effects of a task's end on workflows.
+
+    If the task is a workflow, its unread signals with start pass to the next run, and its journal is closed. If the
+    task is a child, its parent receives the outcome.
+    """
     signals.hand_over_unread(store, task, task.state)
     closing.close_journal(store, task, has_succeeded=task.state is SUCCEEDED)
     # An ended workflow still waits for its abandoned children to stop, and that wait can complete a deadlock.
@@ -101,7 +105,8 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
 
     Return the outcomes that the caller must store in the task's archive: those of the ended dependencies that have
     succeeded, or of all ended ones if the task runs after failures too. An unfinished dependency has no outcome yet. It
-    is marked `is_needed_for_retry` instead, so that the history keeps it for as long as it keeps failures.
+    is marked `is_needed_for_retry` instead, so that the history keeps it for as long as it keeps failures. The failed
+    task gets the same mark if other tasks depend on it.
     """
     if task.id in store.graph.dependents:
         runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.
@@ -126,10 +131,12 @@ PARENT_ENDED = "parent_ended"
 
 
 def cancel_gracefully(store: Store, task: Task, reason: str) -> None:
-    """Cancel an unfinished task, or request the cancellation if it is a started workflow."""
+    """Cancel an unfinished task or, if it is a started workflow, ask it to clean up and end.
+
+    The exception is a workflow that has already failed with dropped signals, and has only its failure handler left to
+    cancel. It ends as failed, because only a failed task can be retried to read those signals.
+    """
     if task.runtime is not None and task.runtime.summary.dropped_signals and task.error is not None:
-        # The workflow has already failed with unread signals, and only its failure handler is left to cancel. It must
-        # end as failed, because only a failed task can be retried to read those signals.
         transitions.keep_until_stopped(store, task, needs_stack=False)
         fail(store, task, task.error, "")
     elif not runs.request_cancellation(store, task, reason):

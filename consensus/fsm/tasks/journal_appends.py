@@ -78,12 +78,14 @@ def _append_with_side_effects(
     """Apply a write that creates tasks, has staged effects, sends a signal or reports ignored children.
 
     `calls` has the write's `Called` records by ID. A call with a `round` is one that a retried workflow makes again.
+    A child is ignored if the workflow has returned or restarted without reading its outcome.
     """
     # A rejected command must change nothing, so everything is checked first.
     stage = command.tasks or NO_TASKS
     new_children = [new for new in stage.tasks if new.id in calls and calls[new.id].kind == "task"]
     if new_children:
         appends.check_children(store, record, new_children)
+    # A call that is made again reuses its task ID, so its earlier task must have stopped.
     appends.check_stopped(store, task, calls)
     repeated_ids = [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     repeated = _find_repeated(store, record, command, repeated_ids)
@@ -135,7 +137,10 @@ def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, 
 def _find_repeated(
     store: Store, record: WorkflowRecord, command: AppendJournal, calls: list[TaskId]
 ) -> dict[TaskId, Task]:
-    """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist."""
+    """Return the ended tasks of the calls that a retried workflow makes again. Omit those that no longer exist.
+
+    Reject the command if a call's ID belongs to an unrelated task, or if a task that must run again cannot be retried.
+    """
     found: dict[TaskId, Task] = {}
     for call in calls:
         if (task := _find_ended(store, command, call)) is None:
@@ -145,7 +150,8 @@ def _find_repeated(
         if task.state is not State.SUCCEEDED:
             # The task will run again, so it needs its archived journal and checkpoints.
             archive.check_restored(store, task)
-            # A child workflow whose own retry would be unsafe needs the operator's choice too.
+            # If it is unsafe to continue a child workflow from its retry point, the operator must have chosen where the
+            # parent's retry continues. That choice also covers the children.
             if not record.has_choice:
                 check_choice(store, task, RetryPoint(), None)
         found[call] = task
@@ -172,6 +178,8 @@ def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
     A child is ignored if its workflow has returned or restarted without reading its outcome. Operators normally do not
     see the failure of a child, because its workflow handles the failure. They must see that of an ignored child. The
     result therefore has the children whose failure is hidden, and the unfinished children, which may still fail.
+
+    Raise `Rejection` if a command that reports ignored children also has tasks or side effects.
     """
     if command.ignored and (command.effects or (command.tasks or NO_TASKS).tasks):
         raise Rejection("malformed.ignored", field="ignored")
@@ -205,6 +213,8 @@ def _plan_tasks(
     `repeated` has the earlier tasks of the calls that a retried workflow makes again. Those that have not succeeded run
     again under their old IDs. Those that have succeeded are left out, but their results are supplied as ended
     dependencies, because other tasks of the write may depend on them.
+
+    `is_only_child` says that a workflow without unfinished children submits exactly one, which a quota may exempt.
     """
     succeeded = {call: old for call, old in repeated.items() if old.state is State.SUCCEEDED}
     found = [FinishedDependency(old.id, old.state, old.result, old.producer) for old in succeeded.values()]

@@ -4,8 +4,8 @@ A *stopping attempt* has been revoked by a cancellation or a timeout, but its ha
 `transitions.keep_until_stopped` creates its record, and `report_stop` removes it.
 
 When a peer fails, each task that it was running is blamed, and a task that is blamed `poison_limit` times is put on
-hold. Two peers count as failing together if the log contains no operation from the second between the two failures, so
-an idle peer proposes `UpdateSession` after another peer's failure. The rule uses log order instead of a time window,
+hold. Two peers count as failing together if the second peer to fail has no operation in the log between the two
+failures. An idle peer therefore proposes `UpdateSession` after a failure. The rule uses log order, not a time window,
 because a restart is noticed within a second, but a session takes five seconds to expire. A task that crashes two peers
 in turn is still blamed twice, because the second peer's claim appears in the log between the failures.
 
@@ -204,6 +204,7 @@ def open_session(store: Store, command: OpenSession) -> None:
             store.handlers.put(HandlerRecord(name))
     if session is not None:
         _forget_declarations(store, session)
+    # The declarations (handler signatures and defaults) go to the handlers' records, so the session omits them.
     info = _extract_declarations(store, command.peer, command.info)
 
     if session is None:
@@ -274,7 +275,7 @@ def _replace_declaration(store: Store, handler: HandlerRecord, peer: str, declar
 
 
 def _forget_declarations(store: Store, session: PeerSession) -> None:
-    """Remove a peer from the lists of peers that declare a handler differently."""
+    """Forget a peer's own declarations, which are stored only where they differ from a handler's most recent one."""
     for name in session.info.handlers:
         handler = store.handlers.records[name]
         if session.peer in handler.differing:
@@ -312,7 +313,10 @@ def _update(store: Store, session: PeerSession, command: OpenSession, info: Peer
 
 
 def update(store: Store, command: UpdateSession) -> None:
-    """Set the number of slots that a peer offers, and let placement use the peer again after a missed claim."""
+    """Set the number of slots that a peer offers, and clear `missed_claim`.
+
+    That flag keeps tasks from being placed on the peer after a delegated claim for it was withdrawn.
+    """
     session = store.session_of(command)
     store.sessions.touch(session.peer)
     session.slots = command.slots
@@ -330,7 +334,8 @@ def close(store: Store, command: CloseSession) -> None:
 def expire(store: Store, expiry: Expiry) -> int:
     """End the sessions that the leader found overdue, except those that were opened again in the meantime.
 
-    Return the number of housekeeping steps that this counts as: one per session, plus one per running attempt.
+    `expiry.revoked` lists the tickets of revoked lock holders whose lease has ended. Return the number of housekeeping
+    steps that this counts as: one for each session, each of these tickets and each running attempt.
     """
     expire_clients(store, expiry)
     steps = len(expiry.clients) + len(expiry.revoked)
@@ -345,9 +350,10 @@ def expire(store: Store, expiry: Expiry) -> int:
 
 
 def _lose_session(store: Store, session: PeerSession, kind: str) -> tuple[list[Task], bool]:
-    """Remove a session that ended unexpectedly, and requeue or quarantine its tasks.
+    """Remove a session that ended unexpectedly, and requeue its tasks or put them on hold.
 
-    Return those tasks, and whether the peer probably failed together with another peer.
+    Return those tasks, and whether the peer probably failed together with another peer. `kind` names the event that is
+    emitted: "expired" or "replaced".
     """
     lost = held_by(store, session)
     is_correlated = record_peer_loss(store, session, lost)

@@ -157,13 +157,17 @@ def _check_key_holders(store: Store, task: Task) -> None:
 
 
 def _resolve_dependencies(store: Store, submission: submit.SubmissionPlan, task: Task, command: RetryTask) -> None:
-    """Find the outcome of each dependency of a retried task, or reject the retry if one is no longer retained."""
+    """Add to `submission` the outcomes of a retried task's dependencies that have left the replicated state.
+
+    Reject the retry if neither the task's archive nor the proposer's history has such an outcome.
+    """
     copy = archive.find_copy(store, task)
     archived = [] if copy is None else copy.dependencies
     # What the proposer has found in the history replaces the outcome that the task has archived.
     found = {finished.id: finished for finished in (*archived, *command.found)}
     for dependency in task.after:
         if dependency not in found and not store.knows_task(dependency):
-            store.check_lookup(command.lookup_index)  # The dependency may have just moved to the history.
+            # If the dependency may have moved to the history since the proposer's search, this raises `stale_lookup`.
+            store.check_lookup(command.lookup_index)
             raise Rejection("dependency_lost", task=task.id, dependency=dependency)
         submit.resolve_dependency(store, submission, found.get(dependency), dependency, command.lookup_index)

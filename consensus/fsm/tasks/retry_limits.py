@@ -23,7 +23,8 @@ def note_own_options(store: Store, task: Task, new: NewTask) -> None:
 
     A manual retry keeps these options, and takes all others from the handler's current declaration.
     """
-    # The submission lists which of "queue", "retry" and "timeout" it has chosen.
+    # The submission lists which of "queue", "retry" and "timeout" it has chosen. Any of the `_DECLARED_FIELDS` in that
+    # list is ignored, because the comparison below decides those.
     own = [name for name in new.own_options if name not in _DECLARED_FIELDS]
     if new.options is not None:
         # Any other option, such as `on_failure`, counts as chosen if it is set and differs from the declaration.
@@ -62,7 +63,8 @@ def options_for_retry(store: Store, task: Task, call: NewTask | None = None) -> 
     """Return the options with which an ended task runs again.
 
     For a manual retry, the `_DECLARED_FIELDS` come from the handler's current declaration, except those that the
-    submission had chosen. If a retried workflow repeats the task, `call` is its new request, and they come from there.
+    submission had chosen. If a retried workflow repeats the task, these fields come from `call`, its new request.
+    In both cases, the throttle gets its current limits, and all other options stay as they were.
     """
     old = task.options or DEFAULT_OPTIONS
     if call is not None:  # The workflow's code has just made the request, so all its options are current.

@@ -96,7 +96,7 @@ def _add(store: Store, namespace: str, name: str, spec: ScheduleSpec) -> Schedul
 
 
 def _replace_spec(store: Store, schedule: ScheduleRecord, spec: ScheduleSpec) -> bool:
-    """Start a new generation of a schedule, and return whether its timing has changed."""
+    """Replace a schedule's definition, advance its version (`generation`), and return whether its timing changed."""
     has_new_timing = (schedule.spec.rule, schedule.spec.zone) != (spec.rule, spec.zone)
     schedule.spec = spec
     schedule.problem = ""
@@ -125,7 +125,10 @@ def drop_schedule(store: Store, command: DeleteSchedule) -> None:
 
 
 def pause_schedule(store: Store, command: PauseSchedule) -> None:
-    """Pause a schedule. The new generation rejects a `FireSchedule` that is already on its way."""
+    """Pause a schedule, and advance its version number, `generation`.
+
+    A `FireSchedule` that is already on its way carries the previous `generation`, and is rejected.
+    """
     schedule = _existing(store, command)
     if not schedule.paused:
         with store.schedules.edit(schedule):
@@ -390,7 +393,10 @@ def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> None:
 
 
 def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> None:
-    """Replace the set of schedules that a peer declares. Withhold those in namespaces that this shard does not own."""
+    """Replace the set of schedules that a peer declares.
+
+    Schedules in namespaces that this shard does not own are left out. `declare_withheld` creates them once it does.
+    """
     if is_replaced(store):
         # Another Raft group serves this shard now. Keep the schedules, because a recovery can make this group serve
         # them again.
@@ -468,7 +474,9 @@ def _set_sources(store: Store, schedule: ScheduleRecord, sources: list[ScheduleS
     if not sources:
         store.schedules.drop(schedule.address)
         return
-    current = [source for source in sources if not source.outdated]  # The others' peers were offline during a deploy.
+    # A declaration is outdated if its peer has been offline since another peer stopped declaring the schedule. It may
+    # have an old definition, so it never takes effect.
+    current = [source for source in sources if not source.outdated]
     newest = max(current, key=lambda source: source.revision, default=None)
     with store.schedules.edit(schedule):
         schedule.sources = sources
@@ -492,7 +500,7 @@ class ScheduleQueries:
         self.records = store.schedules.records
         """Schedules by (namespace, name)."""
         self.uncomputed = store.schedule_index.uncomputed
-        """The addresses of the schedules whose next occurrence the leader has yet to compute."""
+        """The (namespace, name) of each schedule whose next occurrence the leader has yet to compute."""
         self.live = partial(live_tasks, store)
         """Returns the IDs of a schedule's unfinished tasks, oldest first."""
 
@@ -508,12 +516,17 @@ class ScheduleQueries:
         return [self.records[address] for address in sorted(self._store.schedule_index.stalled)]
 
     def problem_of(self, schedule: ScheduleRecord) -> Detail:
-        """Return why a schedule is stalled or its last occurrence created no task, or "" if it is healthy."""
+        """Return why a schedule creates no tasks, or "" if it is healthy.
+
+        The result is the first of these that applies: the clock was set back, so the next occurrences have already
+        fired; the schedule has recorded a problem, such as the rejection of an earlier task; or the task of the
+        occurrence that is due would be rejected.
+        """
         if until_ms := self.repeats_until_ms(schedule):
             return coded("schedule.clock_set_back", until=format_rfc3339(until_ms))
         if schedule.problem:
             return schedule.problem
-        rejection = validate_next(self._store, schedule)  # Check whether the task of a due occurrence is accepted.
+        rejection = validate_next(self._store, schedule)
         return "" if rejection is None else rejection.message
 
     def repeats_until_ms(self, schedule: ScheduleRecord) -> int:

@@ -130,7 +130,8 @@ def plan_submission(
     `ending` is the task whose result is committed together with the new tasks, if any. Its unique key counts as free.
     `found` has the ended dependencies that the proposer found in its history, as of the log index `lookup_index`.
     `repeated` is None unless a workflow submits the tasks, and then has the ended tasks that its retry runs again.
-    `is_only_child` says that a workflow without unfinished children submits one, which a quota may exempt.
+    `is_only_child` says that a workflow without unfinished children submits exactly one child. That child may exceed
+    the namespace's quota if workflows fill it, because none of them could end otherwise.
     """
     plan = SubmissionPlan(repeated=repeated, is_only_child=is_only_child)
     if store.shard.records:
@@ -142,7 +143,11 @@ def plan_submission(
 
 
 def check_staged_submission(store: Store, plan: SubmissionPlan, lookup_index: int) -> None:
-    """Validate tasks that are created later. The caller has resolved their dependencies."""
+    """Validate the tasks in `plan.new`, which an attempt stages now and which are created when it commits its result.
+
+    This checks that the shard owns their namespaces, that no key or ID is reused, and that the limits admit them. The
+    caller has already resolved their dependencies.
+    """
     tasks = tuple(plan.new.values())
     check_owned(store, [task.namespace for task in tasks])
     # This only rejects reused keys and IDs. Its plan is discarded, because duplicates are resolved at creation.
@@ -151,7 +156,10 @@ def check_staged_submission(store: Store, plan: SubmissionPlan, lookup_index: in
 
 
 def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId]) -> SubmissionPlan:
-    """Plan the creation of a staged task. No limit applies, because it has counted against them since it was staged."""
+    """Plan the creation of a staged task. Limits are not checked, because the task has counted since it was staged.
+
+    `aliases` maps each dependency that has turned out to be a duplicate to the existing task that takes its place.
+    """
     plan = SubmissionPlan(aliases=aliases, is_charged=True)
     _deduplicate(store, plan, (task,), store.now.index, NO_TASK)
     # A task with options may have been given a dependency on the holder of its unique key.
@@ -186,7 +194,11 @@ def _check_staged_keys(store: Store, tasks: tuple[NewTask, ...]) -> None:
 def _deduplicate(
     store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...], lookup_index: int, ending: TaskId
 ) -> None:
-    """Add each task to the plan as a new one or as a duplicate, first by idempotency key and then by unique key."""
+    """Add each task to the plan as a new one or as a duplicate, first by idempotency key and then by unique key.
+
+    `lookup_index` is the log index at which the proposer searched its history for the idempotency keys. `ending` is the
+    task whose result is committed with the request, if any. Its unique key counts as free.
+    """
     # A task can also duplicate an earlier one of the same request.
     keys: dict[tuple[str, str], NewTask | KeyUse] = {}
     unique_keys: dict[UniqueKey, TaskId] = {}
@@ -245,7 +257,8 @@ def _find_original(
 ) -> TaskId | None:
     """Return the existing task that a submission is merged into, or None if the submission needs a new task.
 
-    `existing` is the latest task with the same unique key, if any. There are three cases:
+    `existing` is the latest task with the same unique key, if any. `ending` is the task whose result is committed with
+    the request, so it can no longer read a signal. There are three cases:
     - A signal with start goes to a workflow that can still read it, or else to the new task. The signal is added to the
       plan in either case.
     - A debounced submission replaces the contents of `existing` if that is debounced too and has not started.
@@ -264,7 +277,11 @@ def _find_original(
 
 
 def _debounce(store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId) -> bool:
-    """Merge a debounced submission into the task that has its unique key. Return False if it needs its own task."""
+    """Plan to merge the debounced submission `task` into `existing`, the task that has its unique key.
+
+    Return False if `existing` can no longer be replaced, so that the submission needs a task of its own. A merged
+    submission brings its own options, so it is also listed in `plan.with_options` for validation.
+    """
     holder = plan.new.get(existing) or store.tasks.records[existing]
     if not is_replaceable(holder):
         return False
@@ -294,10 +311,10 @@ def _first_with_key(
 def _first_with_unique_key(
     store: Store, request_keys: dict[UniqueKey, TaskId], task: NewTask, ending: TaskId
 ) -> TaskId | None:
-    """Return a task that was submitted before `task` with the same unique key, or None.
+    """Return the ID of the first task found that already has the unique key of `task`, or None.
 
-    Of several such tasks, the result is the latest, so one from the same request (`request_keys`) takes precedence over
-    the cluster's unfinished tasks. The key of `ending`, whose result is committed with the request, counts as free.
+    The earlier tasks of the same request (`request_keys`) are searched before the cluster's unfinished tasks, because
+    they are more recent. The key of the task `ending`, whose result is committed with the request, counts as free.
     """
     key = unique_key_of(task)
     if key is None:
@@ -306,7 +323,10 @@ def _first_with_unique_key(
 
 
 def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId | None:
-    """Return the latest unfinished task other than `ending` that has a unique key or waits for it, or None."""
+    """Return the latest unfinished task that has the unique key `key` or waits for it, or None.
+
+    `ending` is a task whose result is committed with the current request, so it no longer counts as having the key.
+    """
     if key in store.unique_keys.waiting:  # The tasks that wait for the key come after all that have it.
         _, seq = store.unique_keys.waiting[key][-1]
         return store.by_seq[seq].id
@@ -317,10 +337,10 @@ def _holder_of(store: Store, key: UniqueKey, ending: TaskId = NO_TASK) -> TaskId
 def _resolve_dependencies(
     store: Store, plan: SubmissionPlan, found: Iterable[FinishedDependency], lookup_index: int
 ) -> None:
-    """Check that every dependency of the new tasks exists and that the dependencies form no cycle.
+    """Add the dependencies of the new tasks to the plan. Reject the request if one is unknown or they form a cycle.
 
-    A cycle is possible only if a task depends on itself or on a later task of the request, so the search is skipped
-    otherwise.
+    `found` has the dependencies that the proposer found in its history, and `lookup_index` says how recent that lookup
+    was. The search for a cycle is needed only if a task depends on itself or on a later task of the request.
     """
     earlier: set[TaskId] = set()
     refers_forward = False
@@ -363,7 +383,7 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
 
     # For a task without options and labels, `len(task.args)` is a shortcut that equals `live_bytes_of(task)`.
     size = sum([live_bytes_of(task) if task.options or task.labels else len(task.args) for task in plan.new.values()])
-    if plan.found:
+    if plan.found:  # The results of dependencies that were found in the history count too.
         size += sum([len(known.result or b"") for known in plan.found.values()])
     if plan.signals or plan.replacements:
         size += _check_changes_to_existing(store, plan)
@@ -372,7 +392,8 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if size > 0 and total_bytes > bounds.live_bytes:
         raise Rejection("too_many_bytes", limit=bounds.live_bytes)
 
-    # New workflows get only half of each limit. If they filled it, none of them could make a call and end.
+    # New workflows get only half of each limit, because at the full limit none of them could make a call and end.
+    # Those that a started workflow submits are exempt. Only such a plan has `repeated`, which may be empty.
     is_half_full = 2 * total_bytes > bounds.live_bytes or 2 * count > bounds.live_tasks
     is_from_workflow = plan.repeated is not None
     if is_half_full and not is_from_workflow and any(store.is_workflow(task.handler) for task in plan.new.values()):
@@ -400,10 +421,13 @@ def _check_changes_to_existing(store: Store, plan: SubmissionPlan) -> int:
 
 def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None = None) -> None:
     """Create the tasks of a validated submission. They have a `lineage` if another task creates them."""
+    # The new tasks count against the rate limits of their namespaces, unless they did so when they were staged.
     if store.namespaces.records and not plan.is_charged:
         namespaces.consume_tokens(store, plan.new.values())
+    # These finished dependencies have left the replicated state, and the proposer has found them in its history.
     for found in plan.found.values():
         restore_tombstone(store, found)
+    # A duplicate repeats the unique key of another task, to which its new idempotency key must now refer.
     for duplicate in plan.duplicates:
         record_duplicate(store, duplicate, plan.aliases[duplicate.id])
     # The calls that a retried workflow makes again keep their IDs, so their old outcomes must go first.
@@ -475,11 +499,12 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
 def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
     """Return a task's arguments with each `$result` reference to a duplicate pointing at its original instead.
 
-    All IDs have the same length, so they can be replaced in the encoded arguments without decoding them.
+    A duplicate is a dependency that repeats the key of another task, whose ID is in `plan.aliases`. All IDs have the
+    same length, so they can be replaced in the encoded arguments without decoding them.
     """
     args = task.args
-    for name in task.after:
-        args = args.replace(name.encode(), plan.aliases.get(name, name).encode())
+    for dependency in task.after:
+        args = args.replace(dependency.encode(), plan.aliases.get(dependency, dependency).encode())
     return args
 
 
@@ -539,7 +564,10 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
 
 
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
-    """Return the record of a new task, with the next sequence number. `_begin` gives it its first real state."""
+    """Return the record of a new task, with the next sequence number.
+
+    The state `HELD` is a placeholder, which `_begin` replaces. If the task is debounced, its start is postponed.
+    """
     store.now.seq += 1
     delay_ms = max(0, new.delay_ms - new.waited_ms)  # Time in an outbox counts towards the delay.
     task = Task(
@@ -575,8 +603,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         start_expiry(store, task, new.waited_ms)
         postpone(store, task)
     if new.supersedes is not None:
-        # This debounced task follows a failed one, whose retry would run outdated arguments. A separate record says so,
-        # because this task may expire or be purged before the failed one does.
+        # This debounced task follows a failed one, whose retry would run outdated arguments. An empty record in the
+        # history marks the failed task as superseded, because the new task may expire or be purged before it.
         archive.put(store, name_superseded(new.supersedes), task.namespace, new.supersedes, b"", is_failure=True)
     return task
 
@@ -647,7 +675,11 @@ def _begin(store: Store, task: Task, kind: str, *, is_held: bool = False) -> Tom
 
 
 def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
-    """Make an ended task unfinished again under its ID. `plan` has validated it and has its dependencies."""
+    """Make an ended task unfinished again under its ID, and charge the retry to its namespace's rate limit.
+
+    `plan` is the validated request. `plan.found` has the ended dependencies that have left the replicated state, and
+    `plan.choice` says whether a workflow continues or starts again.
+    """
     namespaces.consume_tokens(store, plan.new.values())
     for finished in plan.found.values():
         restore_tombstone(store, finished)
@@ -682,6 +714,7 @@ def find_ended(store: Store, command: RetryTask) -> Task:
         return task
     if not command.record:
         raise Rejection("not_found.task", task=command.task)
+    # The proposer has read the record from its local history. Reject the command if that read is out of date.
     store.check_lookup(command.lookup_index)
     task = unpack_task(command.record)
     if is_purged(store, task.end_seq):
@@ -783,7 +816,8 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     runtime = runtime_of(task)
     runtime.limits = NO_TIME_LIMITS
     note_own_options(store, task, new)
-    runtime.held_throttle = None  # A workflow has one if its first claim was withdrawn.
+    # A workflow that has never started can still hold a throttle, from a claim that was undone before the attempt ran.
+    runtime.held_throttle = None
     start_expiry(store, task, new.waited_ms)
     start_total_timeout(store, task)
     postpone(store, task)

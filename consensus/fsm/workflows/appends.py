@@ -53,9 +53,10 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
 
 
 def load_signals(store: Store, task: Task, command: AppendJournal) -> None:
-    """Move the next signals with the name that a workflow wants to read from its backlog to its journal.
+    """Move the next signals named `command.wanted_signal` from a workflow's backlog to its journal.
 
-    Like any other write, this uses up the command's number and restarts the attempt's timeout.
+    Like any other write, this restarts the attempt's timeout and advances `next_number`, so that a resend of the
+    command changes nothing.
     """
     record = runs.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)
@@ -102,6 +103,8 @@ def send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
     if transitions.live_task(store, signal.task).namespace != signal.namespace:
         raise Rejection("not_found.task", task=signal.task)
     try:
+        # If the sender descends from the receiver, the signal names the receiver's child from which it comes. A manual
+        # retry of the receiver that discards that child's call then discards the signal too.
         child = _find_child(store, signal.task, sender)
         signals.send_signal(store, SendSignal(signal.task, signal.name, signal.value), child)
     except Rejection as rejection:

@@ -100,8 +100,8 @@ def load_page(store: Store, record: WorkflowRecord, name: str | None = None) -> 
 def transfer(store: Store, record: WorkflowRecord, next_run: WorkflowRecord) -> None:
     """Give the whole backlog of a workflow to a run that has no journal entries yet, and load its first page.
 
-    The signals are stored under the backlog's ID, so only that ID and the totals move. The caller must have touched
-    `record`.
+    The signals are stored under the backlog's ID, so only that ID and the totals move. This changes `record` in place,
+    so the caller must have announced the change to its table with `store.workflows.journals.touch`.
     """
     store.workflows.journals.touch(next_run.task)
     next_run.backlog = record.backlog

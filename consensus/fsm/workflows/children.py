@@ -159,7 +159,8 @@ def _abandon(store: Store, task: Task, children: list[TaskId], *, to_cancel: lis
     """Record the children whose stop an ended workflow waits for, and which of them housekeeping must cancel.
 
     `to_cancel` is a subset of `children`. A workflow that was retried and has ended again may still have a record from
-    its earlier end, whose children are kept.
+    its earlier end, whose children are kept. Until the children have stopped, the workflow keeps its throttle, and the
+    next run of its schedule waits.
     """
     earlier = store.workflows.abandoned.records.get(task.id) or AbandonedChildren(task.id)
     abandoned = AbandonedChildren(

@@ -155,11 +155,11 @@ def _end_deadlock(store: Store, knot: Collection[WaitNode], fail_task: FailTask)
     caused the deadlock. A queued task, preferably the victim, is then admitted instead.
     """
     # A ready task in a knot waits for a throttle.
-    queued = [task for task in _list_tasks(store, knot) if task.state is READY or task.pending_dependencies]
-    victim = max(queued, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
+    candidates = [task for task in _list_tasks(store, knot) if task.state is READY or task.pending_dependencies]
+    victim = max(candidates, key=lambda task: (_is_child(store, task), task.state is READY, task.seq))
     # Admission makes a task a holder, and a task can hold only one throttle. This excludes a failed workflow that still
     # holds its own throttle while its failure handler waits for another.
-    admissible = [task for task in queued if task.state is READY and held_key_of(task) is None]
+    admissible = [task for task in candidates if task.state is READY and held_key_of(task) is None]
     if admissible and journals.find_outermost_workflow(store, victim).seq <= _find_last_change(store, knot):
         _admit(store, max(admissible, key=lambda task: (task is victim, task.seq)))
     else:
@@ -208,5 +208,6 @@ def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:
         # The deadlock is recorded as the error of the failure handler, and not as that of the task.
         runtime_of(victim).failure_handler = FailureHandlerRun(is_active=True, error=error)
         error = victim.error or error
-    # The task ends without running its failure handler, which would wait for the same throttle.
+    # `fail_task` is `endings.fail`, which ends the task without running its failure handler. That handler would wait
+    # for the same throttle. The last argument leaves `task.reason` empty.
     fail_task(store, victim, error, "")

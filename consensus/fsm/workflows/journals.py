@@ -37,6 +37,7 @@ def open_journal(store: Store, task: Task) -> WorkflowRecord:
         store.workflows.drop_journal(task.id)
         caller = find_caller(store, task)
         record = WorkflowRecord(task.id, depth=1 if caller is None else caller.depth + 1)
+    # `put` also calls `touch`, which an existing record needs before it is changed.
     store.workflows.journals.put(record)
     return record
 
@@ -150,8 +151,8 @@ def used_fraction(
 def replace_entries(store: Store, record: WorkflowRecord, entries: Iterable[JournalEntry]) -> None:
     """Replace all entries of an open journal. The new ones keep their times.
 
-    The counts of signals and observations are computed again. `signals_passed_on` is reset to 0, so a caller that keeps
-    withdrawn signals must restore it.
+    The counts of signals and observations are computed again. `signals_passed_on`, the number of signals that went to
+    another run, is only reset to 0. The caller must restore it if `entries` still contains those signals.
     """
     store.workflows.clear_journal(record)
     record.signals = 0

@@ -25,8 +25,8 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
     raised = _describe_failure(entries)
     # A retry repeats the calls that the failure names and the unfinished children, except for the discarded calls.
     repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
-    # `point` has the risks of repeating this workflow's own calls. A child workflow continues from its own journal and
-    # has risks of its own, so it is listed for the retry to look up.
+    # `raised.point` names the calls of this workflow that decide whether a retry is safe. A repeated child workflow
+    # continues from its own journal and has its own such calls, so it is listed for the retry to look up.
     handlers = journals.list_submitted_children(entries)
     workflows = {call: handler for call, handler in handlers.items() if call in repeated and store.is_workflow(handler)}
     runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
@@ -80,6 +80,7 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
             record.is_closed = False
         record.timed_out = False
         record.has_started = False
+        # The record notes that the operator has chosen where to continue, because that covers the child workflows too.
         record.has_choice = choice is not None
         if runtime.summary.dropped_signals:
             signals.deliver_passed(store, unread_signals.withdraw_dropped(store, task, record))
@@ -104,6 +105,7 @@ def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
     """Give a retried workflow a journal without calls. It keeps its signals, unless its `old` journal is lost."""
     runtime = runtime_of(task)
     runtime.has_journal = False
+    # The old journal has pinned a version of the handler. The new run may use another one.
     runtime.variants = runtime.variants.with_version("")
     # The flag changes the seed, so that the new calls get other IDs than the old ones. It must be set here, because a
     # child workflow can start again through the retry of its parent, without being retried by hand itself.

@@ -94,7 +94,10 @@ def _begin_journal(store: Store, task: Task, record: WorkflowRecord) -> None:
 
 
 def _derive_seed(store: Store, task: Task, record: WorkflowRecord) -> bytes:
-    """Return the seed from which a run derives its random values and the IDs of its calls."""
+    """Return the seed from which a run derives its random values and the IDs of its calls.
+
+    The cluster's secret `id_key` makes the seed unpredictable.
+    """
     # The sequence number tells a task from an earlier one with the same ID.
     source = f"{task.id}/{task.seq}/{record.restarts}"
     if runtime_of(task).was_retried:  # The calls of a retry from the start need new IDs.
@@ -103,7 +106,11 @@ def _derive_seed(store: Store, task: Task, record: WorkflowRecord) -> bytes:
 
 
 def hold_throttle(store: Store, task: Task) -> None:
-    """Let a workflow keep its throttle, if it has one, until it ends. The workflow must not be in a ready queue."""
+    """Make a workflow a holder of its throttle, if it has one, until the workflow ends.
+
+    Its later attempts do not wait for the throttle. That changes the queue in which it belongs when it is ready (see
+    `queue_key_of`), so the workflow must not be in a ready queue during this call.
+    """
     if task.throttle is None or held_key_of(task) is not None:
         return
     store.tasks.touch(task.id)
@@ -141,7 +148,7 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
             record.signals_read = dict(sorted(highest.items())[:max_names])
         record.awaited = _find_awaited(store, record, status)
         record.undeclared_signals = status.undeclared_signals or record.undeclared_signals
-    if status.published and record.version:
+    if status.published and record.version:  # `version` is empty while the journal has no `Started` entry.
         publish(store, task, record, status.published)
     if advanced:
         record.timed_out = False
@@ -190,7 +197,10 @@ def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) 
 
 
 def append_record(store: Store, record: WorkflowRecord, event: Record) -> None:
-    """Append what a workflow has written, and settle the update that this answers, if any."""
+    """Append `event`, which a workflow has written, to the journal of that workflow (`record`).
+
+    If `event` replies to a pending update, the update gets that answer. If it skips one, the update is rejected.
+    """
     if isinstance(event, Replied):
         event = _settle_reply(store, record, event)
     elif isinstance(event, SignalSkipped) and (update := updates.find_at(store, record, event.position)) is not None:
@@ -216,7 +226,7 @@ def _settle_reply(store: Store, record: WorkflowRecord, reply: Replied) -> Repli
 
 
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
-    """Append the records that a workflow has sent together with its result."""
+    """Append the records that a workflow has sent with its result to its journal, and store its final status."""
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.journals.touch(task.id)
         for event in write.records:
@@ -232,6 +242,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     if outcome.hold in RETRIED_HOLDS:  # A deploy may resolve these, so the workflow is tried again before it is held.
         stall(store, task, outcome.hold, outcome.reason)
         return
+    # `start` is idempotent. It returns the workflow's record, and begins the journal if nothing has done so yet.
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
     transitions.stop(store, task)
@@ -354,6 +365,7 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     This ends the current attempt. The unfinished children become `earlier_children`, whose outcomes the new journal
     does not receive.
     """
+    # `start` returns the workflow's record, with the journal that is about to be replaced.
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
     # `record_status` keeps the highest read counts of any attempt. If a failed attempt has read three signals and its

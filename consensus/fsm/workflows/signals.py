@@ -64,9 +64,10 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
 
 
 def check_start_signals(store: Store, signals: list[tuple[NewTask, TaskId]]) -> int:
-    """Check the signals with start of one batch of submissions, and return the `live_bytes` that they need.
+    """Validate the signals with start of one request, and return the bytes that they add to the replicated state.
 
-    Each pair has a submission and the ID of the workflow that will receive its signal.
+    Each pair has a submission and the ID of the workflow that will receive its signal. Several signals for the same
+    workflow must also fit into its journal together.
     """
     batches: dict[TaskId, list[NewTask]] = {}
     for request, receiver in signals:

@@ -188,7 +188,8 @@ def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list
     """Return the position of the pending cancellation, and a list with its entry for the next journal.
 
     The new entry counts one more restart, which `MAX_CANCELLED_RESTARTS` limits. If no cancellation is pending, return
-    the length of the journal and an empty list, so that every signal counts as older than the cancellation.
+    the length of the journal and an empty list. The caller moves the unread signals before the returned position to the
+    backlog, so it then moves them all.
     """
     if record.cancellation is not None:
         for position, entry in reversed(list(enumerate(journals.read_all(store, record)))):
@@ -222,8 +223,9 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     _note_progress(record, in_journal)
     existing_run = find_receiver(store, task, task.id)
     is_force_cancelled = record.inherited_fate == "discard"
-    # The fate is still "drop" if this run has read no signal with start. A new run for the same signals could end in
-    # the same way, and so on forever. Passing the signals to an existing run starts no such chain.
+    # `inherited_fate` says what becomes of the unread inherited signals. It begins as "drop", and changes when the run
+    # reads a signal with start or is cancelled. If it has not changed, a new run for the same signals could end in the
+    # same way, and so on forever. Passing the signals to an existing run starts no such chain.
     risks_endless_runs = record.inherited_fate == "drop" and existing_run is None
     drops_inherited = is_force_cancelled or risks_endless_runs
     # The inherited signals are those with a backlog number up to `inherited_until`. A limit of 0 drops none.
@@ -270,7 +272,8 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
 def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:
     """Divide the unread signals into those that are passed on, refused and dropped. This changes nothing.
 
-    - A signal with start is passed on, unless its backlog number is from 1 to `dropped_until`. It is then dropped.
+    - A signal with start is passed on, unless it is an inherited one that must be dropped. Those have a backlog number
+      from 1 to `dropped_until`. The numbers increase as signals enter a backlog, and 0 means that a signal never did.
     - An update that is not passed on is refused, never dropped, because its caller is waiting for an answer.
     - A plain signal without start belongs to no group, and stays in the journal.
     """
@@ -352,6 +355,7 @@ def withdraw_dropped(store: Store, task: Task, record: WorkflowRecord) -> Passed
     if _has_noticed_any(found, dropped):
         return None  # The retry's replay needs them to take the same path.
     _withdraw(store, record, found, SignalsWithdrawn(tuple(dropped), receiver))
+    # A backlog number marks a signal that arrived before its journal began. For the receiver, these arrive only now.
     signals = [replace(signal, backlog_number=0) for signal in dropped.values()]
     return PassedSignals(journals.open_journal(store, store.tasks.records[receiver]), signals)
 
@@ -360,7 +364,7 @@ def _list_noticed(found: JournalSignals) -> set[str]:
     """Return the positions of the signals that the workflow's code has seen, whether or not it has read them.
 
     The runtime writes an `Observed` entry when it first converts the value of a signal, which it also does to decide a
-    race such as `as_completed`. The entry's name is the signal's position as text, and so are the results.
+    race such as `as_completed`. The entry's name is the signal's position as text, so this function returns strings.
     """
     observations = [entry.event for entry in found.entries if isinstance(entry.event, Observed)]
     return {observed.name for observed in observations if observed.kind == "signal"}

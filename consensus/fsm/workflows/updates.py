@@ -28,7 +28,7 @@ def find_pending(store: Store, task: TaskId, key: str) -> UpdateRecord | None:
 
 
 def find_pending_start(store: Store, namespace: str, key: str) -> KeyUse | None:
-    """Look up a pending update with start by its idempotency key, or return None.
+    """Look up a pending update with start (one that may start its workflow) by its idempotency key, or return None.
 
     The result has the workflow that first received the update, even if a next run has it now, and the request's digest.
     """
@@ -65,7 +65,11 @@ def is_repeated(known: UpdateRecord | None, name: str, value: bytes) -> bool:
 
 
 def create(store: Store, task: Task, key: str, name: str, value: bytes, *, submission: bytes | None = None) -> int:
-    """Store a pending update and return its number. `submission` is the request hash of an update with start."""
+    """Store a pending update for the workflow `task`, and return the update's number.
+
+    The workflow becomes both the `first_run` and the current `run` of the record. If the update was sent as a signal
+    with start, `submission` is the hash of the request to start the workflow (`NewTask.digest`).
+    """
     number = store.next_ticket()
     store.workflows.updates.put(
         UpdateRecord(number, task.namespace, key, name, hash_bytes(value), submission, task.id, task.id)
@@ -100,12 +104,13 @@ def settle(store: Store, number: int, state: UpdateState, detail: str = "", resu
 
 
 def _renew_submission_key(store: Store, update: UpdateRecord, digest: bytes) -> None:
-    """Archive the idempotency key of an update with start again, so that it lasts as long as the update's outcome.
+    """Store a settled update's idempotency key in the history again, so that it lasts as long as the update's outcome.
 
-    The key's first record may expire while the update is pending. A caller that repeats the request would then send a
-    second update instead of receiving the outcome of the first.
+    The update was sent as a signal with start, and `digest` is the hash of that request. The key's first record may
+    expire while the update is pending. A caller that repeats the request would then send a second update instead of
+    receiving the outcome of the first.
     """
     name = name_submission(update.namespace, update.key)
-    # A recent record of the key lasts about as long as a new one would.
+    # A record that is still in the replicated state is recent, so it lasts about as long as a new one would.
     if archive.find_recent(store, name) is None:
         archive.put(store, name, update.namespace, update.run, pack(KeyRecord(digest, [update.first_run])))

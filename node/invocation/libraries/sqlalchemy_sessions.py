@@ -83,6 +83,7 @@ class SessionScope:
 
         def create() -> Any:
             session = shared.createfunc(**options)
+            # The session's user is the current asyncio task or thread, which may outlive the attempt.
             self._created[_unwrap(session)] = _find_user()
             return session
 
@@ -108,7 +109,7 @@ class SessionScope:
 
     async def __aexit__(self, *_exception: object) -> None:
         try:
-            self._release(is_async=False)
+            self._release(is_async=False)  # An async attempt can also have sessions with synchronous drivers.
             if any(map(_is_async, (*self._created, *self.in_transaction))):
                 # An async driver needs SQLAlchemy's greenlet, and the shield lets it finish despite a cancellation.
                 await asyncio.shield(greenlet_spawn(self._release, is_async=True))

@@ -132,9 +132,10 @@ def _measure_load(worker: Worker) -> tuple[int, int]:
 
 
 def choose_with_free_core(workers: list[Worker]) -> Worker | None:
-    """Choose a worker for an attempt that may be CPU-bound, while another worker could still be started.
+    """Choose a worker that has no attempt that may be CPU-bound, or return None if no such worker is available.
 
-    Two such attempts do not share a worker, because an attempt cannot move once it has started.
+    The pool calls this for an attempt that may itself be CPU-bound, as long as it can start another worker. The attempt
+    waits for a new worker rather than share a core, because it cannot move once it has started.
     """
     return choose_shared([worker for worker in workers if not worker.core_jobs])
 

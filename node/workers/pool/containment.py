@@ -130,7 +130,8 @@ class Containment:
         if stalled_s < STALL_S or worker.evacuation_reason or not self._is_overdue(worker, stalled_s, now):
             return
         watch = worker.watch
-        # A task that has only just begun is not the cause. That may be a callback, or many tasks that each take long.
+        # `on_loop` is the activity of the running asyncio task. If that task has only just begun, the stall has another
+        # cause, such as a callback or many slow tasks in a row.
         blocking = [watch.on_loop] if watch.on_loop and watch.loop_blocked_s >= STALL_S / 2 else []
         loop_users = [job for job in worker.running_jobs if job.is_async or job.is_workflow]
         _blame(worker, find_jobs(worker, blocking) or dict.fromkeys(loop_users), "blocked the event loop")
@@ -156,7 +157,8 @@ class Containment:
 
         While a synchronous handler or step is executing, the worker stays alive, and the innocent attempts that are not
         in such a call are abandoned and requeued. When no such call is left, the worker is killed, and the pool
-        requeues its remaining attempts when it has exited. A worker that has held only the culprit is usually spared.
+        requeues its remaining attempts when it has exited. A worker without innocent attempts since the evacuation
+        began is killed only to make room for another worker.
         """
         # These attempts have not been seen in a synchronous handler or step for a while. Only a culprit has a `fault`.
         not_executing = [job for job in worker.running_jobs if now - job.seen_in_sync_call_at >= ABANDON_AFTER_S]
@@ -226,14 +228,15 @@ def _credit_gil_delay(worker: Worker, holders: Collection[WorkerJob], now: float
 def blame_for_exit(worker: Worker) -> None:
     """Mark the attempts that may have ended a worker as its culprit or as suspects, so that they run in smaller groups.
 
-    If the peer has killed the worker because of a stall, it has blamed the attempts already. That verdict stays,
-    because the attempts that happened to be executing at the time of the kill did not cause it.
+    If the peer has killed the worker because of a stall, it has blamed the attempts already, which sets their
+    `next_group_size`. That verdict stays, because the attempts that happened to be executing at the time of the kill
+    did not cause it.
     """
     jobs = [*worker.jobs.values(), *worker.stopping.values()]
     is_blame_assigned = worker.evacuation_reason or any(job.next_group_size for job in jobs)
     if worker.kill_reason and is_blame_assigned:
         return
-    # If no attempt is known to have been executing, all started ones are suspects.
+    # If no attempt is known to have been executing, all started ones are suspects, each with None as its activity.
     suspects = find_crashed(worker) or dict.fromkeys(worker.running_jobs)
     _blame(worker, suspects, "was running when the worker ended")
 

@@ -35,7 +35,10 @@ class StartProgress:
         self.step = "starting its process"
         """What the worker is doing. It continues the sentence "the worker is"."""
         self.waited_s = 0.0
-        """How long the worker has been starting. Computing counts less than waiting, because it is rarely a hang."""
+        """How long the worker has been starting.
+
+        Time in which the worker uses the CPU is scaled down by `BUSY_START_WEIGHT`, because a busy worker rarely hangs.
+        """
         self.is_logged_as_slow = False
 
     def add_wait(self, elapsed_s: float, *, is_computing: bool) -> None:
@@ -73,6 +76,7 @@ class HeartbeatWatch:
         # may get no turn in between, and would otherwise look blocked.
         has_released_gil = has_thread_beat and self.threads_silent_s >= DELAYED_AFTER_S
         self.silent_s = 0.0 if has_main_beat or has_released_gil else self.silent_s + elapsed_s
+        # A main heartbeat also proves that a thread could run, so the threads have been silent for at most `silent_s`.
         self.threads_silent_s = 0.0 if has_thread_beat else min(self.silent_s, self.threads_silent_s + elapsed_s)
 
     def on_response(self) -> None:
@@ -140,7 +144,7 @@ class GilHold:
             usage = thread_usage(self._pid, activity.native_id)
             if usage.cpu_s - before.cpu_s >= COMPUTING_CPU * (now - self.began_at):
                 computing.append(activity)
-            elif usage.waits <= before.waits + 1:  # A dump may wake it once.
+            elif usage.waits <= before.waits + 1:  # The peer's signal to dump the stacks may wake the thread once.
                 asleep.append(activity)
         return computing or [activity for activity in asleep if activity.kind.must_yield] or asleep
 
@@ -155,11 +159,11 @@ class ActivityWatch:
         self.loop_blocked_s = 0.0
         """How long the event loop has been running that task."""
         self.loop_stack = ""
-        """The latest `LoopStack`."""
+        """The stack of the asyncio task that blocks the event loop, from the worker's latest `LoopStack` message."""
         self.is_delaying = False
         """Whether the worker was holding up its attempts at the latest check."""
         self.gil_hold: GilHold | None = None
-        """The measurement of the threads, while the GIL is held."""
+        """While a thread holds the GIL and stalls the worker, the measurement of CPU use that finds that thread."""
         self._state = state
 
     def sample(self, elapsed_s: float) -> None:

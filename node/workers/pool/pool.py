@@ -228,6 +228,7 @@ class WorkerPool:
             job.attempt = msgspec.structs.replace(job.attempt, journal=page)
         if job.worker is not None:
             job.worker.send(JournalNews(job.slot, page))
+            # The dispatch flushes the worker's pending messages.
             self._schedule_dispatch()
 
     def evict(self, task: TaskId) -> None:
@@ -345,7 +346,11 @@ class WorkerPool:
             self._loop.call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        """Hand out the free threads and the queued attempts, and then send each worker its pending messages."""
+        """Hand out the free threads and the queued attempts, and then send each worker its pending messages.
+
+        `_notices` has the messages that any shared worker can handle: outbox deliveries to report to the application's
+        hooks, and failures to log with its log handlers.
+        """
         self._is_dispatch_scheduled = False
         free_threads = self._grant_threads_to_prefetched()
         if self._queue:
@@ -374,10 +379,11 @@ class WorkerPool:
     def _share_step_threads(self) -> None:
         """Divide the free threads among the workers with async workflows, for their synchronous steps.
 
-        Each worker may run at least one such step, so that synchronous tasks cannot stop its workflows altogether.
-
         `step_limit` covers a worker's synchronous handlers and these steps together. For example, a worker that has 3
         threads for handlers and a share of 2 free threads gets a `step_limit` of 5.
+
+        With a share of 0, the steps compete with the handlers for the worker's threads. The limit is at least 1, so
+        that the workflows of a worker without any thread continue while tasks in other workers use all threads.
         """
         workers = [worker for worker in self.supervisor.workers if worker.async_workflows and not worker.isolated]
         if workers:
@@ -457,7 +463,10 @@ class WorkerPool:
         return Candidates(assignment.select_for_mixed_namespaces(serving))
 
     def _assign_or_requeue(self, job: WorkerJob, candidates: Candidates, capacity: Capacity) -> Capacity:
-        """Assign an attempt if there is capacity and a worker for it. Return the capacity that is left."""
+        """Assign an attempt to a worker, or put it back in the pool's own queue if it lacks capacity or a worker.
+
+        Return the capacity that is left for later attempts. An attempt that stays queued may reserve some of it.
+        """
         mode = assignment.choose_start_mode(job, capacity)
         worker = self._choose_worker(job, mode, candidates)
         if worker is None:
@@ -475,12 +484,14 @@ class WorkerPool:
         if job.isolated:
             serving = self.supervisor.serving(isolated=True)
             return assignment.choose_isolated(job, serving, can_start_worker=self.supervisor.can_add_isolated)
-        # A CPU-bound attempt waits for a worker with a free core if a new one could be started and could take it.
+        # Attempts that may be CPU-bound do not share a worker while another worker can be started. A pinned attempt
+        # could not use the new worker, so it does not wait for one.
         if job.may_need_core and not candidates.is_pinned and self.supervisor.can_add_shared(len(candidates.workers)):
             return assignment.choose_with_free_core(candidates.workers)
         return assignment.choose_shared(candidates.workers)
 
     def _assign(self, job: WorkerJob, worker: Worker, mode: StartMode) -> None:
+        """Give an attempt to a worker, and notify the workflow cache and the supervisor."""
         if mode is StartMode.THREAD:
             worker.thread_limit += 1  # The worker gets one of the peer's free threads together with the attempt.
         if job.is_workflow:
@@ -610,7 +621,9 @@ class WorkerPool:
         return outcome
 
     def _report_signalled_failure(self, job: WorkerJob, failure: Failed) -> None:
-        """Report a failure that `_on_finished` has delayed, now that the worker's signal has proved to be no shutdown.
+        """Report an attempt that failed after its worker process had received an operating system signal to stop.
+
+        `_on_finished` delays this report by `SIGNAL_GRACE_S`, in case the signal is part of the peer's shutdown.
 
         The handler may have sent that signal itself, and would then do so in every attempt. The attempt is therefore
         treated as if its worker had crashed: it fails if it was isolated or offline, and otherwise runs again in an
@@ -624,7 +637,11 @@ class WorkerPool:
             self._report(job, Returned("the worker process received a signal", group_size=1))  # It next runs alone.
 
     def _record_timing(self, worker: Worker, job: WorkerJob, ran_ms: float, cpu_ms: float) -> None:
-        """Add a finished attempt to the estimates of its handler's duration and CPU time."""
+        """Add a finished attempt to the estimates of its handler's duration and CPU time.
+
+        If the attempt has used a thread, also update the estimate over all handlers and the time at which a thread was
+        last freed. Both determine how many attempts the pool prefetches.
+        """
         handler = job.attempt.handler
         if not worker.cpu.is_saturated and cpu_ms < SATURATED_CPU * ran_ms:
             # The attempt has spent most of its time waiting, so the handler can share a core. In a saturated worker,
@@ -646,7 +663,7 @@ class WorkerPool:
     # --- Requests of handlers ---
 
     def _on_request(self, worker: Worker, message: HandlerRequest) -> None:
-        """Check a handler's request, and pass it to the peer."""
+        """Pass a handler's request to the peer, or refuse it if its attempt has ended or lacks the permission."""
 
         def reply(response: RpcResponse) -> None:
             worker.send(HandlerResponse(message.number, response))
@@ -735,6 +752,7 @@ class WorkerPool:
         # An isolated attempt has no neighbour to blame, but is innocent if its worker has ended with the fork server.
         is_at_fault = job.isolated and not job.worker.has_lost_fork_server
         job.worker.detach(job)
+        # A timeout does not count if neighbours delayed the attempt for so long that it has not had its full time.
         has_timed_out = job.cancel_reason == "timeout" and not job.has_timed_out_in_stall
         # In a shared worker, a neighbour may have caused the timeout, so the last branch requeues the attempt instead.
         # That is impossible for an offline attempt, which runs without a quorum.
@@ -793,7 +811,11 @@ class WorkerPool:
         self.on_done(job.attempt.task, job.attempt.fence, Stopping(job.stack, job.timeout_outcome))
 
     def _decide_timeout_outcome(self, job: WorkerJob) -> Failed | Returned:
-        """Return the outcome of an attempt that was stopped at its timeout."""
+        """Return the outcome of an attempt that was stopped at its timeout.
+
+        The attempt fails, unless its neighbours delayed it so much that it did not get its full time. It is then
+        returned.
+        """
         if job.timeout_outcome is not None:
             return job.timeout_outcome  # It was reported and logged with `Stopping`, and must not change.
         if job.has_timed_out_in_stall:
@@ -819,7 +841,11 @@ class WorkerPool:
             self._schedule_dispatch()
 
     def _send_failures(self) -> None:
-        """Have a responsive shared worker log the pending failures. If there is none yet, they stay pending."""
+        """Have a responsive shared worker log the failures of attempts that the peer has detected.
+
+        Only workers have the application's log handlers, so the failures stay queued until a worker is responsive. If
+        the peer cannot run tasks or is stopping, it logs them itself.
+        """
         if self.problem or self.supervisor.is_stopping:
             self._notices.log_failures_in_peer()  # No worker can be expected soon.
             return
@@ -842,7 +868,10 @@ class WorkerPool:
 
     @property
     def is_idle(self) -> bool:
-        """Whether there is no attempt, not even a stopping one, and every worker is serving and sends heartbeats."""
+        """Whether the pool holds no attempt, not even a stopping one, and is healthy.
+
+        It is healthy if the peer can run tasks, including isolated ones, and every worker serves and sends heartbeats.
+        """
         if self._jobs or self.problem or self.supervisor.isolation_problem:
             return False
         workers = self.supervisor.workers
@@ -864,7 +893,11 @@ class WorkerPool:
         self._check_timer = self._loop.call_later(delay_s, self._check)
 
     def _check(self) -> None:
-        """Check the health of the workers, and the timeouts and waits of the attempts."""
+        """Run the periodic check of the workers' health and of the attempts' timeouts, and schedule the next one.
+
+        The check also evicts idle workflows from the cache, returns waiting attempts that this peer cannot start in
+        time, and dispatches the others through `on_workers_changed`.
+        """
         self._schedule_check()
         now = time.monotonic()
         # Time during which the peer itself was frozen or starved says nothing about its workers.
@@ -902,6 +935,7 @@ class WorkerPool:
         if self.supervisor.is_starting:
             late = [job for job in self._queue if job.has_waited(WORKER_WAIT_S, now)]
             for job in late:  # Until a worker is ready, `slots_for` keeps the peer from claiming these tasks again.
+                # `ISOLATED_TASK` is a placeholder name for all tasks that must run isolated, whatever their handlers.
                 self._handlers_awaiting_worker.add(ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler)
         else:
             late = [job for job in self._queue if job.has_waited(MAX_WAIT_S, now)]
@@ -913,14 +947,14 @@ class WorkerPool:
 
         - An attempt that has not started may be moved to another worker, or returned to the cluster.
         - One that was asked to stop is reported as stopping, if its worker has not answered in time.
-        - One that has reached its timeout is cancelled.
+        - One that has reached its timeout is cancelled. A delay by its neighbours postpones that, up to a limit.
         - One that was presumed to be CPU-bound stops counting as such, if its worker was mostly idle while it ran.
         """
         started_at = job.started_at
         if not started_at:
             self._check_unstarted(worker, job, now)
         elif job.cancel_reason:
-            # A worker answers a request to stop with the handler's stack, which removes the attempt from its `jobs`.
+            # An attempt leaves `worker.jobs` when the worker answers the request to stop, so this one has no answer.
             if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
                 self._stop_without_answer(worker, job, now)
         elif job.is_due(now, extension_s=min(job.delayed_s, MAX_EXTENSION_S)):
@@ -962,10 +996,11 @@ class WorkerPool:
             self._report(job, self._decide_timeout_outcome(job))
 
     def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
-        """Report a stopping attempt whose worker has not sent its stack, because a handler holds the GIL.
+        """Report a stopping attempt whose worker has not answered the request to stop, because a handler holds the GIL.
 
-        Each periodic check calls this method until the attempt is reported. The attempt's stack comes from the worker's
-        latest dump of all stacks. One dump is requested for each hold of the GIL, and serves all attempts.
+        The answer would have included the attempt's stack, so this method takes it from the worker's latest dump of all
+        stacks. One dump is requested for each hold of the GIL, and serves all attempts. Each periodic check calls this
+        method until the attempt is reported.
         """
         last_beat_at = worker.state.thread_beat_at  # The heartbeat stops while the GIL is held.
         is_gil_still_held = last_beat_at <= now - STACK_WAIT_S
@@ -1015,6 +1050,7 @@ class WorkerPool:
     async def close(self, timeout_s: float) -> None:
         """Stop the workers after `drain`, and allow their stop hooks `timeout_s` seconds."""
         self.supervisor.begin_shutdown()
+        # The workers are about to stop, so the peer logs the failures that still wait for a worker to log them.
         self._notices.log_failures_in_peer()
         if self._check_timer is not None:
             self._check_timer.cancel()

@@ -129,7 +129,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Read the worker's greeting, and afterwards its messages. Kill a worker that sends an invalid one."""
-        if self._greeting is not None:
+        if self._greeting is not None:  # The greeting is incomplete, and `_greeting` has the bytes received so far.
             self._read_greeting(self._greeting + data)
             return
         try:
@@ -166,7 +166,8 @@ class ProcessWorker(Worker, asyncio.Protocol):
         self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the exit code says more
-        # The reaper keeps the socket open, so the worker and its descendants have normally exited by now.
+        # The reaper (the worker's parent process) also holds the socket open, and exits last. The worker and its
+        # descendants have therefore normally exited by now.
         self.retired = True
         self._transport = None
         self._kill()  # This ends any that have not.
@@ -198,7 +199,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
     def _has_failed_to_import(self, exit_code: int) -> bool:
         """Return whether a new interpreter has exited by itself before its greeting, as after an `ImportError`."""
         is_new_interpreter = not isinstance(self._reaper, ForkedReaper)
-        has_greeted = self._greeting is None
+        has_greeted = self._greeting is None  # This buffer becomes None when the peer accepts the greeting.
         was_killed = bool(self.kill_reason) or not 0 <= exit_code < reaper.SIGNAL_EXIT_BASE
         return is_new_interpreter and not has_greeted and not was_killed
 
@@ -243,7 +244,7 @@ class ForkedReaper:
         return self.exit_code
 
     def send_signal(self, signum: int, /) -> None:
-        """Signal the reaper, or keep the signal until the server has reported the fork.
+        """Signal the reaper (the worker's parent process), or keep the signal until the server has reported the fork.
 
         The signal is dropped if the server has collected the process or may be doing so, because its ID may be reused.
         """

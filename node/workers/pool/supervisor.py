@@ -8,8 +8,8 @@ quickly. A worker *serves* while it may receive attempts: it is ready, and is ne
 
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
-  The peer may also *scale to zero* shared workers while it has no work for one. It does so with `stops_last_worker`,
-  and if it keeps an isolated worker ready and has never used the shared one.
+  The peer may also *scale to zero* shared workers while it has no work for one. It does so in two cases: if
+  `stops_last_worker` is set, or if it keeps an isolated worker ready and the shared one has never had an attempt.
 - A worker process that crashes, hangs during startup, stops responding or has a handler interrupted is replaced.
 - A worker is never killed because of a stopping handler while it runs a healthy attempt.
 - The number of workers is bounded by `max_workers`. A draining worker does not count, because it must not keep free
@@ -204,7 +204,7 @@ class WorkerSupervisor:
         self.is_stopping = True
 
     async def stop(self, timeout_s: float) -> None:
-        """Stop all workers. Kill those that still run a handler, or whose stop hooks take longer than `timeout_s`.
+        """Stop all workers. Kill at once those that are not ready, and the processes that still run a handler.
 
         The caller must have called `begin_shutdown`, so that the workers are not replaced. The workers and then the
         fork server share `timeout_s` to exit by themselves. Whatever is left is killed, and has `EXIT_WAIT_S` to exit.
@@ -456,7 +456,7 @@ class WorkerSupervisor:
     def _stop_unused_server(self, timeout_s: float) -> None:
         """Ask the fork server to exit if it has no workers.
 
-        The server joins `workers` until it has exited, so that `check` kills it if it takes longer than `timeout_s`.
+        Its process is added to `workers`, so that `check` kills it if it has not exited within `timeout_s`.
         """
         if self._fork_server is not None and not self._processes:
             self.workers.append(self._fork_server.process)
@@ -464,7 +464,9 @@ class WorkerSupervisor:
             self._fork_server = None
 
     def _on_server_lost(self, server: ForkServer, description: str) -> None:
-        """Give up the workers that have ended with the fork server, without blaming their attempts.
+        """Mark all worker processes as killed, because the fork server has exited and its reaper has ended them.
+
+        `has_lost_fork_server` keeps their attempts from being blamed. `description` says how the server has ended.
 
         The loss counts as a failed start, so the next interpreter is started after a delay.
         """
@@ -474,13 +476,17 @@ class WorkerSupervisor:
             worker.has_lost_fork_server = True
             worker.kill(f"the fork server {description}")
         if not self.is_stopping:
-            # If the shared worker is in this process, only isolated attempts are affected.
+            # With `_load_local`, the shared worker runs in this process, so only isolated attempts are affected.
             self._on_start_failed(f"the fork server {description}", isolated=self._load_local is not None)
 
     # --- Health ---
 
     def check(self, now: float, elapsed_s: float, waiting_for_core: int) -> None:
-        """Replace unhealthy workers, and adapt the number of workers to the load. The pool calls this periodically."""
+        """Replace unhealthy workers, and adapt the number of workers to the load.
+
+        The pool calls this periodically. `elapsed_s` is the time since its previous call, up to `RECOVERY_CHECK_S`.
+        `waiting_for_core` is the number of attempts in the pool's queue that may be CPU-bound.
+        """
         for worker in self.workers:
             if not worker.kill_reason:
                 self._check_worker(worker, now, elapsed_s)
@@ -499,6 +505,10 @@ class WorkerSupervisor:
             self._stop_unused_server(STOP_TIMEOUT_S)
 
     def _check_worker(self, worker: Worker, now: float, elapsed_s: float) -> None:
+        """Check a starting or running worker, or kill one that was asked to stop and has missed its deadline.
+
+        The deadline is compared with `_clock` instead of `now`, because that clock stands still during a host's pause.
+        """
         if not worker.ready:
             self._check_start(worker, now, elapsed_s)
         elif not worker.is_process:
@@ -537,8 +547,8 @@ class WorkerSupervisor:
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
         """Warn of a slow start, and abort a start that seems to hang.
 
-        The warning depends on the start's age. The timeout depends on `waited_s`, so that a worker that is busy
-        computing gets more time.
+        The warning depends on the start's age. The timeout depends on `worker.start.waited_s`, to which each check adds
+        `elapsed_s`. Only a fraction is added if the worker was computing, so that a busy worker gets more time.
         """
         worker.start.add_wait(elapsed_s, is_computing=worker.cpu.sample_start(worker.pid, elapsed_s))
         age_s = now - worker.start.began_at
@@ -614,7 +624,10 @@ class WorkerSupervisor:
     # --- Responses to faults, from the mildest to the most severe ---
 
     def retire(self, worker: Worker, reason: str) -> None:
-        """Give a worker no more attempts, and replace it. It stops when it has finished the ones that it holds."""
+        """Mark a worker as retired, so that it receives no more attempts and stops when it has finished its own.
+
+        This method starts no replacement. The next call of `_replenish` does, if the peer needs one.
+        """
         if not worker.retired:
             worker.retired = True
             self.restarts["recycled"] += 1
@@ -660,7 +673,7 @@ class WorkerSupervisor:
         """Handle a message about the worker itself, and pass those about attempts to the pool."""
         match message:
             case AttemptFinished():
-                if not self._start_problem:
+                if not self._start_problem:  # An older worker's success does not show that a new one can start.
                     self._backoff.reset()  # Workers can start and run attempts, so earlier failures no longer count.
                 self._listener.on_message(worker, message)
             case _ if not worker.ready:

@@ -88,7 +88,8 @@ class WorkerJob:
     def is_due(self, now: float, extension_s: float) -> bool:
         """Return whether the attempt has exceeded its timeout by at least `extension_s`.
 
-        For a workflow, the timeout limits the time since its latest journal write, and not the whole attempt.
+        For a workflow, the timeout limits the time since its latest journal write (`progress_at`), and not the whole
+        attempt. If an unfinished step has a longer timeout, that one applies instead.
         """
         if not self.attempt.timeout_ms:
             return False

@@ -44,7 +44,11 @@ class CachedWorkflows:
         return location.worker if location.worker.serving and location.worker.has_room else None
 
     def on_assigned(self, job: WorkerJob, worker: Worker) -> None:
-        """Remove a workflow from the cache. Unless this attempt continues it, its worker must also free it."""
+        """Remove a workflow from the cache, because its next attempt has been assigned to `worker`.
+
+        The attempt continues the cached function if that is in the same worker, and was left by the attempt whose
+        fencing token is `resumed_fence`. Otherwise, the worker that has the function is told to evict it.
+        """
         task = job.attempt.task
         location = self.cache.get(task)
         if location is not None and location.worker is worker and location.fence == job.attempt.resumed_fence:

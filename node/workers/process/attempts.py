@@ -126,7 +126,9 @@ class ActiveAttempts:
         return self._state.is_abandoned(active.slot)
 
     def enter_call(self, active: ActiveAttempt) -> int:
-        """Record that the calling thread runs a synchronous handler or step, for the peer and for an interruption.
+        """Record that the calling thread runs a synchronous handler or step.
+
+        The peer sees this as an activity in shared memory. The attempt's `channel` stores which thread to interrupt.
 
         Return the ID to pass to `leave`, or `ABANDONED` if the peer has requeued the attempt and the code must not run.
         """

@@ -83,7 +83,10 @@ class BodyThreads:
             self._idle.notify_all()
 
     def ensure_standby(self) -> bool:
-        """Wake or start a thread for the queued turns, unless one is standing by. Return False if the host refuses."""
+        """Wake or start a thread for the queued turns, unless one is standing by.
+
+        Return False if the operating system refuses to start the thread.
+        """
         with self._lock:
             if self._has_standby or not self._queue:
                 return True

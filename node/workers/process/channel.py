@@ -73,11 +73,11 @@ class AttemptChannel:
         self, attempt: Attempt, slot: int, peer: PeerLink, clock: RunningClock, settings: WorkerSettings
     ) -> None:
         self.slot = slot
-        """The attempt's slot, or `NO_SLOT` when it has ended."""
+        """The attempt's place in the memory that the worker shares with its peer, or `NO_SLOT` once it has ended."""
         self.step_tasks: dict[asyncio.Task[Any], None] = {}
         """The asyncio tasks of a workflow's running steps, oldest first."""
         self.step_interruptions: dict[Context, Interruption] = {}
-        """The interruption of each step that has had its time to stop by itself, by the step's context."""
+        """The objects that raise `Interrupted` in the steps that have not stopped in time, by the step's context."""
         self._attempt = attempt
         self._peer = peer
         self._clock = clock
@@ -92,7 +92,11 @@ class AttemptChannel:
         return self._peer.send_request(self._attempt, request, reply, batch=batch)
 
     def call(self, request: RpcRequest) -> RpcResponse:
-        """Send a handler's request to the peer and wait for the response."""
+        """Send a handler's request to the peer and wait for the response.
+
+        A request that is safe to repeat is sent again if it has timed out while the machine was paused. Workflows get
+        the task defaults from a cache, because each of their many attempts would ask for the same ones.
+        """
         if isinstance(request, GetValue | SaveCheckpoint):  # These are safe to repeat.
             return self._call_across_pause(request)
         if self.workflow is not None and isinstance(request, GetDefaults):
@@ -102,7 +106,8 @@ class AttemptChannel:
     async def call_async(self, request: RpcRequest) -> RpcResponse:
         """Send a request from the event loop, and wait for the response or a cancellation."""
         response = Future[RpcResponse]()
-        response.set_running_or_notify_cancel()  # The response may still arrive after a cancellation.
+        # A running future cannot be cancelled, so `set_result` does not raise if the caller is cancelled first.
+        response.set_running_or_notify_cancel()
         self.send(request, response.set_result)
         return await asyncio.wrap_future(response)
 
@@ -122,7 +127,10 @@ class AttemptChannel:
         return response
 
     def _call_across_pause(self, request: GetValue | SaveCheckpoint) -> RpcResponse:
-        """Send a request that is safe to repeat, and repeat it if a pause of the host has used up its timeout."""
+        """Send a request that is safe to repeat, and repeat it once if it has timed out and this process was paused.
+
+        The pause, for example of a virtual machine, may have used up the timeout before the peer could answer.
+        """
         paused_before_s = self._clock.paused_s
         response = self._call(request)
         if _is_timeout(response) and self._clock.paused_s > paused_before_s:
@@ -187,9 +195,9 @@ class AttemptChannel:
         return task is not None and (task is self.task or task in self.step_tasks)
 
     def record_text(self, at_ms: int, level: LineLevel, source: str, text: str) -> None:
-        """Add a line to the attempt's log, unless it could belong to another namespace."""
-        # Another thread can interrupt a handler only while that runs its own code. One that logs in a loop is nearly
-        # always in Quorate's code, so a due interruption is raised when the logging call returns.
+        """Add a line to the attempt's log. If it could belong to another namespace, drop it and log that once."""
+        # Another thread can interrupt a handler only in the application's code. A handler that logs in a loop is nearly
+        # always in Quorate's code, so a pending interruption is raised when the logging call returns.
         self.interrupt_on_return()
         if self.is_attributable():
             self._write_line(at_ms, level, source, text)

@@ -72,7 +72,7 @@ class PeerConnection:
         os.register_at_fork(after_in_child=lambda: self.socket.close())  # noqa: PLW0108 - see above
         self._frames: list[bytes] = []
         """Messages that wait to be sent. There is about one for each attempt that the worker holds."""
-        self.reopen()
+        self.reopen()  # This first call creates `_write_lock` and `_has_batch`.
 
     def reopen(self) -> None:
         """Create the socket object and the locks again, in case a handler module has patched them, as gevent does."""
@@ -202,7 +202,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
     except (HandlerModuleError, ValueError) as error:
         connection.send(WorkerFailed(str(error)), batch=False)
         return
-    connection.reopen()
+    connection.reopen()  # The application may have patched `socket` and `threading`, as gevent does.
     stop_signals.install()  # An imported library may have replaced the signal handlers.
     if guard is not None and (obstacle := guard.prepare()):
         connection.send(ForkUnsafe(obstacle), batch=False)
@@ -221,6 +221,7 @@ def main(socket_fd: int, memory_fd: int) -> None:
 
 
 def _prepare_process() -> None:
+    """Tie this process to its parent (see `reaper`), and set up garbage collection, output and crash tracebacks."""
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # The process must not outlive its reaper.
     gc.freeze()  # Later collections need not visit Quorate's own modules.
     gc.enable()  # The top of this module has disabled the collector for the imports.
@@ -231,7 +232,10 @@ def _prepare_process() -> None:
 
 
 def _prepare_imports(init: InitWorker) -> None:
-    """Give the application's modules the peer's import path, no command-line arguments and a default client."""
+    """Give the application's modules the peer's import path, no command-line arguments and a default client.
+
+    Under `quorate dev`, also start to record the imports, so that it knows which file changes require a reload.
+    """
     sys.path[:] = init.import_path
     del sys.argv[1:]
     # The default client finds the worker's peer in this list. None means that the peer has no loop in this process.
@@ -260,7 +264,8 @@ def _run_worker(
         runner = AttemptRunner(registry, init.settings, state, connection.send, mode, lambda: stop_signals.received)
         # Logging is configured before and after the start hooks, because the application may change it in one.
         configure_worker_logging(init.settings.logging)
-        runner.start()
+        runner.start()  # This runs the start hooks.
+        # The runner must be able to tell the threads that handlers start from those that already exist.
         runner.startup_threads = frozenset(threading.enumerate())
         capture_printed_lines(configure_worker_logging(init.settings.logging))
     except (HandlerModuleError, ValueError) as error:

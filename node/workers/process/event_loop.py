@@ -51,6 +51,7 @@ class AttemptExecutor(ThreadPoolExecutor):
         return future
 
     def _run_attributed(self, owner: Attributable | None, call: Callable[[], T]) -> T:
+        """Run `call` as an activity of the attempt `owner`, so that the peer can see whose code this thread runs."""
         activity_id = self._state.enter(NO_SLOT if owner is None else owner.slot, ActivityKind.CALL)
         if activity_id == ABANDONED:
             raise CancelledError  # The peer has requeued the attempt, so its code must not run here.
@@ -88,7 +89,11 @@ def _create_greenlet_loop() -> asyncio.AbstractEventLoop:
     other_loop = None
 
     def select_without_loop(timeout: float | None = None) -> Any:
-        """Let other greenlets run, and give them back the running loop that they had when they last ran."""
+        """Wait for I/O events, while gevent runs the other greenlets of this thread.
+
+        asyncio records only one running loop per thread, so `other_loop`, which those greenlets last saw, replaces the
+        worker's loop during the wait.
+        """
         nonlocal other_loop
         with switch_loop(other_loop):
             events = select(timeout)

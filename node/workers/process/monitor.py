@@ -1,4 +1,4 @@
-"""The thread that does a worker's periodic work: it beats, watches the lease, and times and interrupts handlers.
+"""The thread that sends a worker's heartbeats, watches the lease, and times and interrupts handlers.
 
 Invariants:
 - An attempt learns of an expired lease from this host's clock, without a message from the peer.
@@ -60,7 +60,7 @@ class Monitor:
         self._lease_lost_at = math.inf
         """The time on `clock` at which the lease was first seen to have expired, or infinity while it is valid."""
         self._has_no_arrivals = False
-        """Whether no attempt has arrived since the previous round."""
+        """Whether no attempt has arrived since the previous pass through the monitor's loop."""
         self._is_idle = False
         """Whether the monitor waits for `IDLE_HEARTBEAT_S`, so that a new attempt must wake it."""
 
@@ -108,7 +108,7 @@ class Monitor:
                 self.peer.send(ProgressUpdate(task, fence, progress), batch=True)
 
     def _check_lease(self, *, has_lease: bool) -> None:
-        """Tell the attempts of an expired lease. After `LOST_GRACE_S`, stop those that must not run without it."""
+        """Notify the attempts if the lease has expired. After `LOST_GRACE_S`, stop those that cannot run without it."""
         if has_lease:
             self._lease_lost_at = math.inf
             return
@@ -121,10 +121,12 @@ class Monitor:
                     self.stopper.stop(active, "lost")
 
     def _check_steps(self) -> None:
-        """Time out and interrupt the steps that are due, and give up stuck ones if the peer can kill the worker."""
+        """Time out and interrupt the steps that are due, and give up stuck ones if the peer can kill the worker.
+
+        While the event loop is blocked, also wake the workflows that are due, because their timers are its callbacks.
+        """
         self.steps.check()
         if self.heartbeat.is_loop_blocked:
-            # The timers of workflows are callbacks on that loop, and would not fire.
             for active in self.attempts.snapshot():
                 if (workflow := active.channel.workflow) is not None:
                     workflow.wake_if_due()
@@ -132,7 +134,11 @@ class Monitor:
             self.stopper.give_up_stuck_steps()
 
     def _retry_refused_threads(self) -> None:
-        """Start the threads that the OS has refused earlier. If it still refuses, free those of cached workflows."""
+        """Start the threads that the OS has refused earlier.
+
+        If it still refuses one, make the workflows use fewer threads, and ask the peer to evict the parked workflows
+        that hold a thread.
+        """
         has_threads = [self.loop.ensure_thread(), self.threads.ensure_thread(), self.workflows.threads.ensure_standby()]
         if not all(has_threads):
             self.workflows.on_thread_refused()
@@ -155,7 +161,7 @@ class Monitor:
                 self.peer.send(LoopStack(format_thread_stack(activity.thread)), batch=True)
 
     def _sleep(self, lease_remaining_s: float) -> None:
-        """Wait until the next round is due, the lease expires or the monitor is woken."""
+        """Wait until the periodic work is due again, the lease expires or the monitor is woken."""
         interval_s = self._choose_interval_s()
         # If the next tick comes much later than this interval, the clock counts the delay as a pause of the machine.
         self.clock.tick(interval_s)
@@ -163,7 +169,7 @@ class Monitor:
             self.wake.wait(lease_remaining_s if 0 < lease_remaining_s < interval_s else interval_s)
 
     def _choose_interval_s(self) -> float:
-        """Return the time until the next round, and update `_is_idle`.
+        """Return the time until the next pass of the monitor's loop, and update `_is_idle`.
 
         The monitor is idle if the worker has no attempt, and none has arrived since the previous call. It polls quickly
         while a handler is still to be interrupted, or a step is nearly due or stopping.

@@ -43,9 +43,12 @@ class PeerLink:
         The event loop is among them only while it waits for a large value.
         """
         self.defaults: dict[tuple[int, GetDefaults], RpcResponse] = {}
-        """The task defaults that workflows have read, by `Attempt.defaults_index` and request."""
+        """A cache of the task defaults that workflows have read, by version (`Attempt.defaults_index`) and request."""
         self.unsent_progress: dict[tuple[TaskId, int], Progress] = {}
-        """The values for the next heartbeat, which limits the rate of messages however often a handler reports."""
+        """The latest progress report of each attempt, by task ID and fencing token.
+
+        A report waits here for the next heartbeat, which limits the rate of messages however often a handler reports.
+        """
         self._loop = loop
         self._body_threads = body_threads
         self._replies: dict[int, Reply] = {}
@@ -63,7 +66,10 @@ class PeerLink:
             os._exit(0)  # The handler called `os.fork()` and returned in the child as well.
 
     def send_request(self, attempt: Attempt, request: RpcRequest, reply: Reply, *, batch: bool) -> int:
-        """Send a request of an attempt, and return its number. `reply` must not block."""
+        """Send a request of an attempt, and return its number.
+
+        `reply` receives the response and must not block. With `batch`, the request may wait briefly for other messages.
+        """
         number = next(_request_numbers)
         self.exit_if_in_forked_child()
         self._replies[number] = reply
@@ -73,8 +79,7 @@ class PeerLink:
     def await_response(self, number: int, request: RpcRequest, response: Future[RpcResponse]) -> RpcResponse:
         """Block until the peer has answered a request from `send_request`, or until the request has timed out.
 
-        The thread is in `threads_awaiting_peer` meanwhile. A timeout is returned as `Unknown`, because the peer may
-        still apply the request.
+        A timeout is returned as `Unknown`, because the peer may still apply the request.
         """
         # If the caller is a workflow's function, the queued turns of other workflows go to another thread meanwhile.
         self._body_threads.hand_over()

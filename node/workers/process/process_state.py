@@ -36,7 +36,10 @@ class ProcessState:
 
 
 def _identify_working_directory() -> tuple[int, int] | None:
-    """Return a value that stays the same if the directory is renamed or deleted."""
+    """Return the device and inode numbers of the working directory, or None if they cannot be read.
+
+    Unlike the path, they stay the same if the directory is renamed or deleted.
+    """
     try:
         status = os.stat(os.curdir)
     except OSError:

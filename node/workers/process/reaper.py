@@ -4,8 +4,8 @@ Usage: python -I -S reaper.py PEER_PID PROGRAM [ARGUMENT ...]
 
 The reaper adopts the worker's orphaned descendants, including those that started a session of their own. When the
 worker or the reaper's parent exits, or on `KILL_SIGNAL`, it kills all of them. It runs no user code, so it reacts
-even if a handler holds the GIL. Above a new interpreter, it is a script that imports little, to keep it at about 3 MiB.
-Above a forked worker, it is another fork of the fork server, which calls `supervise`.
+even if a handler holds the GIL. If the worker is a new interpreter, the reaper is a script that imports little, to stay
+at about 3 MiB. If the worker is forked, the reaper is another fork of the fork server, and calls `supervise`.
 
 macOS can neither adopt orphans nor signal the death of a parent. There, the reaper polls for the peer's exit and kills
 the worker's process group, so a descendant that started a session of its own survives.

@@ -85,6 +85,7 @@ class AttemptRunner:
         is_signalled: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create a runner. `is_signalled` returns whether the worker's own process has received a signal to stop."""
+        # This wraps `Thread.start` and `ThreadPoolExecutor.submit` to record which handler a thread works for.
         track_handler_threads()
         self.startup_threads: frozenset[threading.Thread] | None = None
         """If the worker has its own process, the threads that no handler has started."""
@@ -147,7 +148,11 @@ class AttemptRunner:
     # --- Startup and shutdown ---
 
     def start(self) -> None:
-        """Run the start hooks and start the monitor. Raises HandlerModuleError if a hook fails."""
+        """Run the start hooks, record the context variables and process state that they leave, and start the monitor.
+
+        From then on, a client in this process can ask the worker which task is calling it. Raise `HandlerModuleError`
+        if a hook fails.
+        """
         for hook in self._registry.hooks.on_worker_start:
             self._peer.send(WorkerStarting(os.getpid(), f"running the start hook {hook.name}"), batch=False)
             try:
@@ -215,11 +220,13 @@ class AttemptRunner:
         A client calls this before it waits for a task's result, and refuses to wait inside a handler. Handlers that
         wait for other tasks could occupy every thread, so that those tasks would never start.
         """
-        # A context loses its recorder when its attempt ends.
+        # `context.recorder` is set only while the context's attempt is running.
         if (context := find_submitting_context()) is not None and context.recorder is not None:
             return context.task
         if self.startup_threads is None or threading.current_thread() in self.startup_threads:
-            return ""  # The thread may be the application's own, which no handler has started.
+            # No handler has started the `startup_threads`. They are None in an embedded peer, where any thread may be
+            # the application's own.
+            return ""
         # A greenlet, or a thread that outlived its attempt, may work for any running task. The client needs the ID only
         # to identify the cluster, so any will do.
         return next((active.context.task for active in self._attempts.snapshot()), "")
@@ -255,7 +262,7 @@ class AttemptRunner:
                 self._threads.close()
                 self._workflows.close()
                 self._monitor.stop()
-                self._deliveries.put(None)
+                self._deliveries.put(None)  # This ends the loop that runs the outbox hooks.
 
     def _signal(self, active: ActiveAttempt, cancel_reason: str, *, has_lost_lease: bool) -> None:
         if has_lost_lease:
@@ -364,6 +371,7 @@ class AttemptRunner:
         ran_ms = (time.monotonic() - active.context.started_at) * 1000
         cpu_ms = (time.thread_time() - cpu_before_s) * 1000
         self._attempts.finish(AttemptFinished(active.slot, outcome, ran_ms, cpu_ms), batch=self._threads.has_queued)
+        # `enter_call` has recorded this thread as an activity, which ends here.
         self._attempts.leave(active.channel.activity_id)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
@@ -384,9 +392,9 @@ class AttemptRunner:
         outcome = await invoke_async_handler(handler, context)
         # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
         while context.cancelled.reason and self._loop.executor.has_calls(context):
-            # Clear `is_interrupted`, so that the monitor interrupts that thread. Cancelling the asyncio task has set
-            # the flag, although the thread got no exception. After the monitor has announced its interruption, `&=`
-            # leaves the flag unchanged, so that the thread gets only one exception.
+            # The worker interrupts that thread only while `is_interrupted` is false. Cancelling the asyncio task has
+            # set the flag, although the thread got no exception, so clear it. Once the worker has told the peer that it
+            # is interrupting the attempt, `&=` leaves the flag unchanged, so that the thread gets only one exception.
             context.notifier.is_interrupted &= channel.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)
@@ -401,7 +409,7 @@ def _find_active_gevent() -> Any:
 
 
 def _describe_failed_attempt(failure: LogFailure) -> Attempt:
-    """Return an attempt that has only the fields that a log record shows."""
+    """Return a placeholder attempt for logging a failure that the peer detected. Only the logged fields are set."""
     return Attempt(
         task=failure.task,
         handler=failure.handler,

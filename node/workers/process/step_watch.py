@@ -133,6 +133,7 @@ class StepWatch:
         # `stopped_at` is infinite until the step is asked to stop.
         is_stopping = watched.stopped_at <= now < watched.stopped_at + CLEANUP_S
         is_due_soon = watched.due_at - now < DUE_SOON_S
+        # The monitor checks again sooner if any step is urgent.
         self.is_urgent |= is_stopping or is_due_soon
         self.has_stuck_step |= step.is_stuck
 
@@ -217,6 +218,8 @@ class StepWatch:
             greenlet = None if step.is_async else channel.greenlet
             interruption = Interruption(step.context, partial(self._announce, watched), greenlet)
             channel.step_interruptions[step.context] = interruption
+        # Only an isolated worker handles the signal that interrupts its main thread. The blocked threads are those of
+        # workflow functions that wait in a synchronous call, so the search for the step's code skips them.
         interruption.try_from_outside(signals_main_thread=self._mode.isolated, ignored=self._blocked_threads)
         if self._is_loop_blocked:
             interruption.try_child_task(self._loop.thread)

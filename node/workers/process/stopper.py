@@ -56,7 +56,7 @@ class AttemptStopper:
         """Send a handler's stack to the peer, set its cancellation signal, and let the monitor interrupt it later.
 
         The stack is taken first, so that it shows where the handler was and not its cleanup. The peer reports the
-        attempt as stopping when it receives the stack. None is sent for an attempt that has not started.
+        attempt as stopping when it receives the stack. No stack is sent for an attempt that has not started.
         """
         if active.channel.stopped_at:
             return  # It has been asked before, and keeps the first reason.
@@ -113,8 +113,8 @@ class AttemptStopper:
         """Try to interrupt each handler that has had its time to stop by itself. A try may miss, so this is polled.
 
         An attempt leaves `_to_interrupt` when it has finished, or when `Interrupted` has been raised in its thread.
-        `is_interrupted` alone does not prove that, because cancelling an asyncio task also sets the flag. Unlike
-        that cancellation, `Interrupted` is first announced to the peer.
+        Both that exception and the cancellation of an asyncio task set `is_interrupted`. Only the exception is first
+        announced to the peer, so `is_interruption_announced` tells the two apart.
         """
         now = self.clock.now()
         for slot, active in list(self._to_interrupt.items()):
@@ -127,7 +127,12 @@ class AttemptStopper:
                 self._interrupt(active)
 
     def _interrupt(self, active: ActiveAttempt) -> None:
-        """Try to raise `Interrupted` in a handler's threads, and in a child task that blocks the event loop."""
+        """Try to raise `Interrupted` in a handler's threads, and in any of its asyncio tasks that blocks the loop.
+
+        All tries share one `Interruption`, which calls `announce` to tell the peer before it raises the exception. An
+        isolated worker interrupts its main thread with SIGURG, which also ends a blocking call. `blocked_threads` are
+        skipped, because they belong to waiting workflows and run no code.
+        """
         channel = active.channel
         if channel.interruption is None:
             announce = partial(self.attempts.announce_interruption, active)

@@ -84,6 +84,8 @@ class ThreadPool:
 
     def serve(self) -> None:
         """Run jobs on the calling thread until the pool is closed or no longer needs the thread."""
+        # `_wait` blocks on this held lock until another thread releases it. `_wait` and `_run_next` release the pool's
+        # own lock while they wait or run a job.
         wake = threading.Lock()
         wake.acquire()
         with self._lock:
@@ -155,6 +157,6 @@ class ThreadPool:
         if self._idle:
             self._is_wakeup_pending = True
             self._idle.pop().release()
-        elif self._start_threads:
+        elif self._start_threads:  # The pool of an isolated worker starts no threads.
             # If the OS refuses the thread, the job waits for `ensure_thread`, or the peer takes it back.
             self._is_wakeup_pending = start_worker_thread(self.serve, f"quorate-worker-{self._threads + 1}") is not None

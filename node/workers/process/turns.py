@@ -59,7 +59,10 @@ class Turn:
             return self._wake() if self._has_unseen_event else Wakeup.NOTHING
 
     def block(self) -> bool:
-        """Give up the turn to wait on the calling thread. Return False, and keep the turn, if an event has arrived."""
+        """Give up the turn and return True, after which the caller must block its thread. This method does not wait.
+
+        If an event has already arrived, keep the turn and return False.
+        """
         with self._lock:
             if self._has_unseen_event:
                 self._has_unseen_event = False
@@ -85,7 +88,10 @@ class Turn:
             return self._wake() if must_wake or self._has_unseen_event else Wakeup.NOTHING
 
     def _wake(self) -> Wakeup:
-        """Give the turn to a waiting function. If a thread has the turn, leave the event for that thread."""
+        """Give the turn to the function because an event has arrived, and return what the caller must do to resume it.
+
+        If a thread already has the turn, only note the event, so that the holder handles it.
+        """
         if self.state is TurnState.IDLE:
             wakeup = Wakeup.QUEUE
         elif self.state is TurnState.BLOCKED:

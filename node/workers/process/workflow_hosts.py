@@ -143,7 +143,8 @@ class WorkflowHosts:
         """
         deadline = time.monotonic() + CLOSE_S
         while self.unwinding and time.monotonic() < deadline:
-            # The clock of `_stop_overdue` stands still without ticks, and the monitor that made it tick has stopped.
+            # `_stop_overdue` measures time with `_clock`, which advances only while `tick` is called regularly. The
+            # worker's monitor, which normally calls it, has stopped by now.
             self._clock.tick(CLOSE_POLL_S)
             self._stop_overdue(CLOSE_S / 2)
             time.sleep(CLOSE_POLL_S)
@@ -161,7 +162,12 @@ class WorkflowHosts:
         self.threads.limit_idle(0)
 
     def check(self, *, is_idle: bool = False) -> None:
-        """Interrupt overdue evictions, end a shortage of threads and schedule garbage collections, without blocking."""
+        """Do the periodic maintenance of the worker's workflows, without blocking.
+
+        Interrupt the evicted functions that take too long to unwind. Keep idle threads again once no new thread has
+        been refused for `THREAD_SHORTAGE_S`. Schedule a garbage collection if one is due, which is sooner if the
+        worker `is_idle`.
+        """
         now = time.monotonic()
         self._stop_overdue(UNWIND_S)
         if self._thread_refused_at is not None and now - self._thread_refused_at > THREAD_SHORTAGE_S:
@@ -173,7 +179,10 @@ class WorkflowHosts:
             self.threads.put(self._collect_garbage)  # The application's finalizers may block.
 
     def _stop_overdue(self, limit_s: float) -> None:
-        """Interrupt the evicted functions that have been unwinding for over `limit_s`, and mark them as stuck."""
+        """Try to interrupt the evicted functions that have been unwinding for over `limit_s`.
+
+        Set `has_stuck_function` if a thread has been found in the code of such a function.
+        """
         now = self._clock.now()
         for host in self.unwinding.copy():
             if host.execution.thread is None:
@@ -220,7 +229,7 @@ class WorkflowHost:
         """Set by `stop_unwinding` when it has found the evicted function still running, and has logged that."""
         self._turn = Turn()
         self._activity_id = ABANDONED
-        """What `SharedState.enter` has returned to the function's thread."""
+        """The ID of the function's latest activity. `ABANDONED` before its first turn, or if the peer requeued it."""
         self._unblocked = threading.Lock()
         """A lock that serves as a signal. It is normally held, `block` waits for it, and `_continue` releases it."""
         self._unblocked.acquire()
@@ -251,6 +260,7 @@ class WorkflowHost:
 
         Return False if no thread is in the function's code, so that it is not at fault. Once a thread has been found
         there, this and all later calls return True. The caller repeats the call, because a try to interrupt may miss.
+        Without `may_interrupt`, which is a setting in an embedded peer, the function is only logged.
         """
         context = self.execution.context
         greenlet = self._active.channel.greenlet
@@ -311,7 +321,8 @@ class WorkflowHost:
     def _on_function_ended(self) -> None:
         """Add the memory of the ended execution to the estimate that triggers a garbage collection.
 
-        An evicted execution counts with its whole size, and one that has ended in an attempt only with its values.
+        An execution has reference cycles, so only a collection frees it. An evicted execution counts with its whole
+        size, and one that has ended in an attempt only with the size of its arguments, stored values and result.
         """
         was_evicted = self in self._hosts.unwinding
         self._hosts.unwinding.discard(self)
@@ -399,7 +410,8 @@ class WorkflowHost:
         cpu_before_s = time.thread_time()
         self._steps.begin(active, step)
         outcome = step.invoke(partial(self._attempts.run_on_loop, active))
-        # Once this step is reported, the next one may start on another thread and overwrite the channel's fields.
+        # The attempt stores the thread and activity ID of only one step. `end_step` must therefore precede the report,
+        # after which the next step may start on another thread and overwrite them.
         activity_id = self._attempts.end_step(active)
         self._steps_s += time.monotonic() - started_at
         self._steps_cpu_s += time.thread_time() - cpu_before_s
@@ -409,8 +421,8 @@ class WorkflowHost:
     def _report_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
         """Pass a step's outcome to the execution and, if the function waits, send the journal write from this thread.
 
-        Only the thread that has the *turn* may change the execution. By borrowing it, the step's thread saves waking
-        the function's thread only to send the write. If nothing was sent, the function is woken after all.
+        `_turn` acts as a lock: only the thread that holds it may change the execution. The step's thread borrows it, so
+        that the function need not be woken merely to send the write. If nothing is sent, the function is woken.
         """
         if not self._steps.end(step, outcome):
             return  # A thread of the step is still running, and `StepWatch` reports the outcome when it has ended.
@@ -454,6 +466,7 @@ class WorkflowHost:
             report.has_thread = self._has_thread
             report.cached_bytes = self.execution.size_bytes + (THREAD_BYTES if report.has_thread else 0)
             self._hosts.park(task, self)
+        # If other turns are queued, the message is left to the writer thread, which sends several outcomes together.
         self._attempts.finish(message, batch=self._hosts.threads.has_queued)
         # If `close` has run after the execution read `may_cache` but before `park`, it has missed this function.
         if self._hosts.is_closed:

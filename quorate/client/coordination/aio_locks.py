@@ -56,7 +56,8 @@ class AsyncLock(AsyncResource, Generic[G]):
     async def force_release(self, reason: str = "", *, fence: int | None = None, immediate: bool = False) -> list[int]:
         """Take the lock away from its current holders. This requires the `operate` permission.
 
-        The next waiter acquires the lock when the holder has released it or its lease has ended.
+        The next waiter acquires the lock when the holder has released it or its lease has ended. If this object has
+        several lock names, the request applies only to the first in sorted order.
 
         Args:
             reason: Explanation to record for operators.

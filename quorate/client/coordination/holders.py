@@ -81,7 +81,9 @@ def _summarize(holders: Holders) -> dict[int | None, Any]:
 def _apply_event(event: LockEventInfo, holders: Holders) -> Holders:
     """Return the holders after an event, which adds, updates or removes the holder with its fencing token.
 
-    "granted" adds a holder, and "proclaimed" replaces its published value. The other known kinds mean that it has left.
+    "granted" adds a holder, and "proclaimed" replaces its published value. Any other kind removes the holder, so the
+    caller must not pass an event about a holder unless its kind is in `_KNOWN_CHANGES`.
+
     An event lacks some fields of `HolderInfo`, which get placeholder values.
     """
     others = [holder for holder in holders if holder.fence != event.fence]

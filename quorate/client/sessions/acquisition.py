@@ -130,7 +130,7 @@ class Acquisition(SessionResource):
     def _abandon(self, error: BaseException) -> None:
         """End the acquisition after an error, and withdraw its request if the cluster may still have it."""
         # Only a definite refusal shows that the cluster has no record of the request. After any other error, an attempt
-        # may have reached a peer. A revoked lock also stays in the cluster until this client releases it.
+        # may have reached a peer. A revoked lock (`awaits_release`) also stays in the cluster until it is released.
         is_refused = isinstance(error, RequestRejectedError) and error.status in REFUSAL_STATUSES
         may_be_queued = self.awaits_release or not is_refused
         self.end()
@@ -178,7 +178,8 @@ class Acquisition(SessionResource):
             if result.status in (STATUS_HELD, STATUS_WAITING):
                 self.session.run_in_background(self._withdraw)
         elif result.status == STATUS_WAITING:
-            # The lock was not yet granted when this poll was sent. `acquire` counts a turn in a token ring from there.
+            # The lock was not yet granted when this poll was sent. A token ring limits how long it may be held, and
+            # `acquire` measures that limit from this time, which is the earliest at which the grant can have begun.
             self._not_held_at = self._sent_at
             self._is_queued = True
         elif result.status == STATUS_HELD:
@@ -243,7 +244,8 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
     deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     has_changed_shard = False
     # A lock is reentrant only within one session, so the pool prefers a session in which `owner` already holds it.
-    # `slots` identifies such a holding. The key matters only for semaphores, which are not reentrant.
+    # The pool finds that session by `slots`, which pair each lock name with `owner`. The idempotency key is left empty,
+    # because only the slots of a semaphore include it, and a semaphore is not reentrant.
     slots = spec.slots(owner, key="")
     get_session = partial(sessions.get, spec.ttl_s, spec.renew_interval_s, slots, spec.namespace)
     while True:

@@ -75,7 +75,7 @@ class AcquireBatcher:
             _fail(waiters, closed)
         requests = set(self._requests)
         if self._unanswered_request is not None:
-            requests.add(self._unanswered_request)
+            requests.add(self._unanswered_request)  # It enters `_requests` only when its background task starts.
             self._unanswered_request = None
         await self._transport.backend.cancel(requests)
 

@@ -134,6 +134,7 @@ class KeepaliveSession:
         """Return whether a lock in `namespace` with this TTL and renewal interval can use this session.
 
         The session must not have ended, must have the same timing, and must be in the same shard as the namespace.
+        The shard map can be outdated, so `foreign_namespaces` lists the namespaces that have rejected the session.
         """
         has_same_timing = ttl_s == self.ttl_s and renew_interval_s == self._renew_interval_s
         if self.has_ended or not has_same_timing or namespace in self.foreign_namespaces:
@@ -156,7 +157,8 @@ class KeepaliveSession:
     def agrees_with(self, acquisition_count: int) -> bool:
         """Return whether the cluster's count of this session's locks and lock requests matches the client's list.
 
-        A pending request may or may not have reached the cluster, so any count in that range is plausible.
+        A pending request may or may not have reached the cluster, so the count can be anything from the number of held
+        locks to the number of held and requested ones.
         """
         return len(self._held_slots) <= acquisition_count <= len(self._requested_slots)
 
@@ -197,7 +199,7 @@ class KeepaliveSession:
         """Run a cleanup request, such as a lock release, in the background and ignore cluster errors.
 
         Ignoring them is safe: after a later keepalive, the client notices any lock that the cluster still lists for
-        this session, and releases it again.
+        this session, and releases it again. A forked child runs nothing, because the session belongs to its parent.
         """
 
         async def run() -> None:
@@ -287,8 +289,8 @@ class KeepaliveSession:
         both to a later call and to the transport's retries within this call. A client that can send but not receive
         would otherwise keep a lease alive that it cannot use, and no standby could take over.
 
-        Afterwards, `_reconcile` runs if a release has failed earlier, or if the cluster counts other locks than the
-        client.
+        Afterwards, `_reconcile` runs if a release has failed earlier, or if the number of locks and lock requests that
+        the cluster reports for the session does not match the client's list.
         """
         probe = build_request(sessions_api.GET, self.id, peer_timeout_s=self._peer_timeout_s)
         try:

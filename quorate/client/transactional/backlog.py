@@ -58,7 +58,7 @@ class Backlog:
             yield SubmissionInfo(row.id, row.state, row.handler, row.target, created_at, row.attempts, error)
 
     def retry(self, submission_id: str) -> bool:
-        """Make a rejected submission pending again.
+        """Make a rejected submission pending again, and ask the relay to deliver it as soon as possible.
 
         Args:
             submission_id: Submission ID.
@@ -81,6 +81,7 @@ class Backlog:
         Returns:
             False if no such submission has this ID, or if a relay is sending it.
         """
+        # This process's relay is needed only for its access to the table of submissions.
         relay = self._find_relay()
         return relay is not None and _find_table(relay).discard(submission_id)
 

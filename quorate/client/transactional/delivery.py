@@ -76,7 +76,7 @@ class Round:
         self._names_in_batch: set[str] = set()
         """The IDs, streams and idempotency keys of the rows in `_batch`."""
         self._delivered_to_keep: set[str] = set()
-        """The delivered rows that stay in the table, because the cluster does not know their tasks by these IDs."""
+        """The delivered rows that stay as receipts, because the caller chose an idempotency key other than their ID."""
         self._failures = defaultdict[_Failure, list[str]](list)
         """The IDs of the failed rows, grouped so that `_record` writes equal failures with one statement."""
         self._postponed_streams: set[str] = set()
@@ -205,6 +205,9 @@ class Round:
 
         If the request as a whole is permanently rejected, the cause may be a single row or the size of the batch, so
         each task is sent again by itself.
+
+        The outcome of a task is its ID or an error. `_find_original` raises that error, unless it only shows that an
+        earlier attempt has delivered the row.
         """
         try:
             answers = self._run(lambda core: requests.send_tasks(core, [each.request for each in batch]))
@@ -249,7 +252,7 @@ class Round:
         operator can tell which, so this raises a final rejection.
         """
         row, request = outgoing
-        if not row.target:  # Unlike a task, a signal cannot be looked up by its key.
+        if not row.target:  # A row with a target is a signal, which cannot be looked up by its key.
             try:
                 return self._read(AddressText(Address(namespace_of(request), request["key"]))).id
             except NotFoundError:

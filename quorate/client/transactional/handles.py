@@ -208,7 +208,7 @@ class TransactionalHandle(CheckedHandle[T]):
         return polls.remaining_s
 
     async def _await_delivery(self, timeout_s: float | None) -> float | None:
-        """Like `_wait_for_delivery`, for a coroutine."""
+        """Wait until the task ID is known, and return the time left. This is the async form of `_wait_for_delivery`."""
         # With a known ID, the blocking form returns at once. A simulated cluster needs the blocking form, because
         # virtual time advances only while a caller blocks.
         if self._id or self._runner.is_simulated:

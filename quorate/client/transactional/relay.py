@@ -75,6 +75,7 @@ class Commit:
         self.is_done = False
         """Whether the commit has been reported. Until then, `Relay.find_uncommitted` returns the row."""
         self._on_commit = on_commit
+        """Called once, with the `is_early` argument of `__call__`."""
 
     def __call__(self, *, is_early: bool = False) -> None:
         """`is_early` means that the framework has no event after the commit, so the row may not be visible yet."""
@@ -173,7 +174,7 @@ class Relay:
             commit = Commit(row, self._find_thread().wake, is_in_memory=False)
         else:
             commit = Commit(row, lambda _: _deliver_in_memory(table, runner, row), is_in_memory=True)
-        self._commits[row.id] = commit
+        self._commits[row.id] = commit  # `find_uncommitted` returns the row until the transaction ends.
         return commit
 
     # --- Delivering ---
@@ -255,6 +256,7 @@ def _deliver_in_memory(table: SubmissionTable, runner: BlockingRunner, row: Row)
     If the cluster rejects the row, discard it and raise the error, so that a test fails even if it never uses the
     handle. After a transient error, the row stays in the table for a later round.
     """
+    # A simulated cluster in inline mode runs tasks at the end of each client call. This block counts as a single call.
     with runner.defer_inline_tasks():
         table.insert(row, table.database.execute)
         while (finished := run_round(table, runner)) is not None:

@@ -73,7 +73,10 @@ class _Signal(msgspec.Struct):
 
 
 def build_task_row(submission_id: str, request: Mapping[str, Any], now_ms: int) -> Row:
-    """Return the row of a task request that has a key. Raise `TypeError` or `ValueError` if the request is invalid."""
+    """Return the row of a task request, whose idempotency key the caller has already set.
+
+    Raise `TypeError` or `ValueError` if the request is invalid.
+    """
     handler = str(request.get("handler"))
     body = _encode(handler, normalize_request(request), TaskRequest)
     unique_key = request.get("unique_key")

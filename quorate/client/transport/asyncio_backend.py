@@ -136,7 +136,10 @@ class AsyncioBackend(Backend):
         self._loop = loop
 
     def _pool(self, max_connections: int, shard: str, socket_path: str) -> AsyncPool:
-        """Return the connection pool for these parameters, and create it on first use."""
+        """Return the connection pool for these parameters, and create it on first use.
+
+        Each shard has its own pools, so that requests for an unreachable shard cannot use up the others' connections.
+        """
         self._check_usable()
         key = max_connections, shard, socket_path
         if key not in self._pools:

@@ -300,7 +300,7 @@ class BlockingBackend(Backend):
         """Run the coroutine up to its next wait, and return the function that performs that wait.
 
         The coroutine receives the `value` or the `error` of its previous wait, unless it was cancelled or has timed
-        out.
+        out. If the coroutine returns instead of waiting again, this raises `StopIteration` with its result.
         """
         with self._lock:
             outer = self._current
@@ -364,6 +364,7 @@ class BlockingBackend(Backend):
         try:
             await _block(partial(wakeup.acquire, timeout=timeout_s))
         except TimeoutError as error:  # `acquire` never raises this itself, so it comes from the application.
+            # Wrap the error, or the client would mistake it for a peer that did not respond, and try again.
             raise _Interrupted(error) from None
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
@@ -530,6 +531,7 @@ class BlockingBackend(Backend):
         running = create_lock()
 
         def run() -> None:
+            """Run the operation at most once, and then release `running` to show that the task has ended."""
             with self._lock:
                 was_started = task.is_started
                 task.is_started = True
@@ -591,8 +593,9 @@ class BlockingBackend(Backend):
 
     async def close(self) -> None:
         """Cancel the background tasks, interrupt the I/O in progress and close the idle connections."""
-        # The optional tasks include the helper threads of `gather`. A cancelled helper would never report its result,
-        # and the caller of `gather` would wait forever. The helpers end anyway, because their requests fail below.
+        # A task is optional if the operation that started it can finish without it, like a helper thread of `gather`.
+        # These are not cancelled, because a cancelled helper would never report its result, and the caller of `gather`
+        # would wait forever. The helpers end anyway, because their requests fail below.
         await self.cancel(task for task in list(self._background) if not task.is_optional)
         self._watchdog.cancel()
         for exchange in list(self._exchanges):
@@ -600,7 +603,7 @@ class BlockingBackend(Backend):
         self._close_streams(lambda stream: stream.interrupt())
         pools = self._pools
         self._pools = {}
-        if not self._is_reentered():  # The interrupted code may hold the lock of a pool.
+        if not self._is_reentered():  # A signal handler may have interrupted urllib3 while it holds a pool's lock.
             for pool in pools.values():
                 pool.close()
 

@@ -68,7 +68,11 @@ class _EndpointState:
     paused_until: float = float("-inf")
 
     def take(self, channel: "Channel") -> bool:
-        """Remove an idle channel. Return False if a signal handler has used it and closed it since it was chosen."""
+        """Remove a channel from the idle list, and return whether it was still there.
+
+        It may be gone because a handler of an operating system signal can interrupt the caller, use the same client,
+        and close the channel.
+        """
         try:
             self.idle.remove(channel)
         except ValueError:

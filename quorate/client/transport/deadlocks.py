@@ -34,7 +34,10 @@ class DeadlockGuard:
         self._transport = transport
         self._now = now
         self._polled: dict[tuple[str, str], tuple[float, int]] = {}
-        """For a calling task and a waiting task, the time of the first read and the number of reads."""
+        """Maps (the calling handler's task, a ready or blocked task that it reads) to (time of first read, read count).
+
+        `read` uses this to detect a handler that polls in a loop for a task to start.
+        """
         self._calling_task = ""
         """The task of the handler that `detect_handler` saw last. Background polls, which run in no handler, use it."""
         self._task_of_other_cluster = ""

@@ -148,7 +148,10 @@ class EndpointDiscovery:
         return found
 
     async def _verify_member(self, member: PeerAddressInfo, source: str) -> str:
-        """Contact a member at its announced address. Return the URL if the expected peer responds, or else ""."""
+        """Contact a member at its announced address. Return the URL if the expected peer responds, or else "".
+
+        `source` is the URL of the peer that has sent the member list. An address without a scheme gets that URL's.
+        """
         scheme = source.partition(":")[0]
         try:
             endpoint = parse_endpoint(member.http, scheme)

@@ -241,7 +241,8 @@ class HttpTransport:
         """Yield events indefinitely.
 
         `after` is the ID of the event after which to start. A broken stream resumes on another peer of the same shard
-        after the last event received, or where it began.
+        after the last event received, or where it began. If the namespace has moved to another shard, the stream starts
+        again from the beginning of that shard's log.
         """
         shard = ""
         while True:
@@ -348,10 +349,11 @@ class HttpTransport:
         return watch_transfer(self.backend, attempt, check_liveness, liveness_timeout_s, failover.on_progress)
 
     def _explain_silence(self, error: OSError, waited_s: float, *, is_repeated: bool) -> str:
-        """Describe an attempt without a response.
+        """Describe why an endpoint has not responded to a request.
 
-        A peer that crashes closes one connection, and then refuses the next. One that repeatedly closes connections may
-        instead be rejecting the client's certificate.
+        `is_repeated` means that the endpoint has already left this request unanswered. A peer that crashes closes one
+        connection, and then refuses the next. One that repeatedly closes connections may instead be rejecting the
+        client's certificate.
         """
         reason = str(error) or f"timed out after {waited_s:.1f} s"
         if self._settings.cert and is_repeated and not isinstance(error, TimeoutError):
@@ -367,7 +369,8 @@ class HttpTransport:
     ) -> ClientResponse:
         """Send `probe` and then `request` to one peer. If the probe fails, return the probe's response instead.
 
-        The probe takes the request's headers and shard, so that it is routed in the same way.
+        The probe shows that the client can receive responses, so that one which can only send does not keep renewing
+        its lease. It takes the request's headers and shard, so that it is routed in the same way.
         """
         probe = probe._replace(headers=request.headers, shard=request.shard)
         response = await self._send_to(endpoint, probe, timeout_s)

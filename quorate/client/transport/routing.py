@@ -145,7 +145,10 @@ class ShardRouter:
             self._leaders[shard].on_referral(discovery.pool, endpoint, leader)
 
     def on_failure(self, shard: str, endpoint: str) -> None:
-        """Refresh the addresses of a shard's peers, because an attempt has failed."""
+        """Refresh the addresses of the peers of `shard`, or of an unsharded cluster, after a request has failed.
+
+        If the failed `endpoint` belongs to the shard (it is in `direct`), it also moves to the end of `self.pool`.
+        """
         if not self.is_sharded:
             self._discovery.request_refresh()
         elif shard in self._shards:

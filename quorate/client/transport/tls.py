@@ -15,7 +15,10 @@ _log = logging.getLogger("quorate")
 
 
 class ClientTls(WatchedValue[ssl.SSLContext | None]):
-    """The context for new connections, or None without HTTPS. `notify` runs application code, such as log handlers."""
+    """The TLS context for new connections, or None without HTTPS. It is reloaded when its files change.
+
+    Each reload is logged through a callback that is passed to `notify`, because log handlers are application code.
+    """
 
     load_errors = (ValueError,)
 

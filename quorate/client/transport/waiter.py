@@ -1,6 +1,6 @@
 """Wait for many tasks to finish, using only a few long-poll HTTP requests.
 
-Waits that begin at about the same time share one request. Once `MAX_STREAMS` requests are open, the one with
+Waits that begin at about the same time share one request, called a *stream*. Once `MAX_STREAMS` are open, the one with
 the fewest tasks is merged into the next new request, unless that would exceed `MAX_IDS` tasks. If a peer fails, its
 requests are repeated on another peer. A task whose result a peer has pushed needs no request.
 """
@@ -46,7 +46,10 @@ class CompletionListener(Protocol):
 class TaskWaiter:
     """Notifies listeners when their tasks, which must belong to one shard, finish. Not thread-safe.
 
-    A waiter with a `guard` serves handlers. On their own cluster, it reports only the tasks that have already finished.
+    A *stream* is a background task that repeats the long poll for some of the tasks.
+
+    A waiter with a `guard` is used from inside handlers. A handler that waits for a task of its own cluster could cause
+    a deadlock, so such a wait fails with `WaitInHandlerError` unless the task has already finished.
     """
 
     def __init__(self, transport: HttpTransport, guard: DeadlockGuard | None = None) -> None:
