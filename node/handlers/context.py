@@ -44,7 +44,7 @@ from quorate.node.handlers.effects import (
     encode_json,
 )
 from quorate.node.handlers.locks import AttemptLock, HeldLock, LockOptions, SemaphoreOptions, build_attempt_acquire
-from quorate.node.handlers.rpc import NullChannel, OperationTimeoutError, RpcChannel, expect_success, to_error
+from quorate.node.handlers.rpc import NullLink, OperationTimeoutError, RpcLink, expect_success, to_error
 from quorate.node.handlers.signals import LEASE_POLL_S, CancellationSignal, Deadline, SignalNotifier
 from quorate.node.handlers.values import NO_FILES, TRANSFER_TRIES, ValueFiles, ValueLostError, ValueStore
 from quorate.node.system.clock import BOOT_CLOCK, THREAD_CLOCK
@@ -144,8 +144,8 @@ class Context:
     peer_clock: Clock = BOOT_CLOCK
     """The host clock that the peer uses, to which `Attempt.clock_offset_ms` refers."""
 
-    channel: RpcChannel = NullChannel()
-    """Internal RPC channel to the peer, set by the worker pool."""
+    link: RpcLink = NullLink()
+    """Internal RPC link to the peer, set by the worker pool."""
     blob_files: ValueFiles = NO_FILES
     """Internal access to the peer's blobs, set by the worker pool."""
     recorder: "AttemptRecorder | None" = None
@@ -603,7 +603,7 @@ class Context:
         """
         check_key(key)
         self._effect_buffer().check_permission("read", scope := namespace or self.namespace)
-        if not isinstance(entry := self.channel.call(GetValue(scope, key)), ValueReply):
+        if not isinstance(entry := self.link.call(GetValue(scope, key)), ValueReply):
             raise to_error(entry)
         return VersionedValue(None if entry.value is None else msgspec.json.decode(entry.value), entry.version)
 
@@ -676,7 +676,7 @@ class Context:
         while True:
             tries_left -= 1
             try:
-                return expect_success(self.channel.call(request))
+                return expect_success(self.link.call(request))
             except OperationTimeoutError:
                 if not tries_left or self.find_stop_reason() or self._is_lease_expired():
                     raise
@@ -735,7 +735,7 @@ class Context:
 
     def _reject_checkpoint(self, number: int, reason: str) -> None:
         try:
-            expect_success(self.channel.call(RejectCheckpoint(self.task, self.raw_fence, number, reason)))
+            expect_success(self.link.call(RejectCheckpoint(self.task, self.raw_fence, number, reason)))
         except OperationTimeoutError:
             # This is safe to ignore: a later attempt validates the checkpoint again.
             self.log.warning("checkpoint_rejection_not_recorded", checkpoint=number, reason=reason)
@@ -744,9 +744,7 @@ class Context:
 
     def open_values(self) -> ValueStore:
         """Return the store that reads and writes this attempt's values. For internal use."""
-        return ValueStore(
-            self.blob_files, self.namespace, self.channel.call, self.find_stop_reason, self.unreadable_blobs
-        )
+        return ValueStore(self.blob_files, self.namespace, self.link.call, self.find_stop_reason, self.unreadable_blobs)
 
     def create_buffer(self) -> EffectBuffer:
         """Create an empty buffer, whose task IDs derive from `call_id`. For internal use."""

@@ -21,7 +21,7 @@ from quorate.consensus.protocol.commands import Acquire, Refused, Release, Withd
 from quorate.consensus.protocol.handler_rpc import AwaitGrant
 from quorate.conversion.durations import Duration
 from quorate.node.handlers.effects import parse_primitive
-from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, RpcChannel, expect_success
+from quorate.node.handlers.rpc import OperationFailedError, OperationTimeoutError, RpcLink, expect_success
 from quorate.scheduling.model.effects import StagedRelease
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Attempt
@@ -34,7 +34,7 @@ class LockOwner(Protocol):
     """The part of `Context` that the locks of its attempt use."""
 
     @property
-    def channel(self) -> RpcChannel: ...
+    def link(self) -> RpcLink: ...
     @property
     def lost(self) -> object: ...
     def find_stop_reason(self) -> str: ...
@@ -116,7 +116,7 @@ class HeldLock:
         for name, fence in self.fences.items():
             release = Release(command.kind, command.namespace, name, command.lease, command.owner, fence, command.key)
             try:
-                expect_success(self._context.channel.call(release))
+                expect_success(self._context.link.call(release))
             except OperationTimeoutError:
                 continue  # The cluster releases the lock when the attempt ends.
             except OperationFailedError as error:
@@ -167,11 +167,11 @@ class AttemptLock:
         while not fences:
             if reason := context.find_stop_reason() or ("cancelled" if abandoned.is_set() else ""):
                 # An error can be ignored, because the cluster drops the waiter when the attempt ends.
-                context.channel.call(
+                context.link.call(
                     Withdraw(command.kind, command.namespace, command.names, command.lease, command.owner, command.key)
                 )
                 raise OperationFailedError(reason, f"the attempt was stopped while waiting for {subject}")
-            response = context.channel.call(AwaitGrant(request) if request else command)
+            response = context.link.call(AwaitGrant(request) if request else command)
             if isinstance(response, Refused) and response.reason == "abandoned":
                 raise OperationFailedError("held", f"timed out waiting for {subject}")
             with contextlib.suppress(OperationTimeoutError):  # The request is idempotent, so retry it.

@@ -10,7 +10,7 @@ from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.errors import LeaseLostError, QuorateError
 
 
-class RpcChannel(Protocol):
+class RpcLink(Protocol):
     def call(self, request: RpcRequest) -> RpcResponse:
         """Send a request from the handler's thread and wait for the response."""
 
@@ -35,8 +35,8 @@ class OperationTimeoutError(OperationFailedError):
     """The cluster did not respond in time. The operation may have been applied, and it is safe to retry."""
 
 
-class NullChannel:
-    """A placeholder RPC channel for a handler context that is not attached to a peer. Every call fails."""
+class NullLink:
+    """A placeholder RPC link for a handler context that is not attached to a peer. Every call fails."""
 
     def call(self, request: RpcRequest) -> RpcResponse:
         return Unknown(f"cannot send {type(request).__name__}: the context is not attached to a peer")

@@ -178,7 +178,7 @@ class Execution:
         The caller must already have switched `self.context` to the next attempt.
         """
         self.driver = Driver(self.replay, self.context, self.report)
-        self.values.attach(self.context.blob_files, self.context.channel.call)
+        self.values.attach(self.context.blob_files, self.context.link.call)
         self._inbox.clear()
         self._is_parked = False
         self.host.notify()

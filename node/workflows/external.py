@@ -149,7 +149,7 @@ def _stage(call: Call, context: Context) -> ExternalStaged:
     if address is not None:
         caller.check_namespace("read", address.namespace)
     lookup = FindTask(address or payload.target, payload.handler, caller.dependency_scope)
-    found = context.channel.call(lookup)
+    found = context.link.call(lookup)
     if isinstance(found, Refused) and found.reason in ("not_found", "cross_shard"):
         return _reject(call, found)
     if not isinstance(found, TaskReply):  # A passing fault, such as a timeout, must not become the recorded outcome.

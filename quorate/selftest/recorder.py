@@ -119,7 +119,7 @@ class Recorder:
 
     def _create_context(self) -> Context:
         context = create_context(self._create_attempt(), {}, self._registry)
-        context.channel = context.peer_clock = self
+        context.link = context.peer_clock = self
         return context
 
     def _create_attempt(self) -> Attempt:

@@ -82,7 +82,7 @@ class VirtualAttempt(LockstepThread):
             self.resume_after(0.0)
 
     def call(self, request: RpcRequest) -> RpcResponse:
-        """Implement the RPC channel from the handler to its peer."""
+        """Implement the RPC link from the handler to its peer."""
         responses: list[RpcResponse] = []
         if self.is_current or not isinstance(request, GetDefaults):  # Any thread may read these, to submit tasks.
             self.check_may_act()
@@ -152,7 +152,7 @@ class VirtualContext(Context):
     __slots__ = ("peer_clock", "run")
 
     def __init__(self, run: VirtualAttempt) -> None:
-        self.run = self.channel = run
+        self.run = self.link = run
         super().__init__(run.attempt, DEFAULT_STAGING, run.clock)
 
     def begin_attempt(self, attempt: Attempt) -> None:

@@ -15,7 +15,7 @@ from quorate.cli import main
 from quorate.node.handlers.context import current_or_none
 from quorate.node.task_logs.files import LogId
 from quorate.node.task_logs.store import TaskLogStore
-from quorate.node.workers.process.channel import WITHHELD_NOTICE
+from quorate.node.workers.process.attempt_link import WITHHELD_NOTICE
 from quorate.node.workers.protocol.messages import NAMESPACE_WORKERS
 from tests.live import logging_handlers as handlers
 from tests.live.processes import LiveCluster

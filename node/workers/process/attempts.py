@@ -14,8 +14,8 @@ import msgspec
 
 from quorate.node.disk.blobs import AttemptFiles
 from quorate.node.handlers.context import Context
+from quorate.node.workers.process.attempt_link import AttemptLink
 from quorate.node.workers.process.attribution import wait_forever
-from quorate.node.workers.process.channel import AttemptChannel
 from quorate.node.workers.process.event_loop import HandlerLoop
 from quorate.node.workers.process.peer_link import PeerLink
 from quorate.node.workers.protocol.messages import AttemptFinished, AttemptInterrupted
@@ -39,7 +39,7 @@ class ActiveAttempt(NamedTuple):
     slot: int
     handler: Handler
     context: Context
-    channel: AttemptChannel
+    link: AttemptLink
 
 
 @dataclass(eq=False, repr=False)
@@ -95,10 +95,10 @@ class ActiveAttempts:
         message.signalled = self._is_signalled()
         active = self._by_slot.pop(message.slot)
         # A thread or asyncio task of the handler may keep the context. It no longer works for the attempt or its log.
-        active.channel.slot = NO_SLOT
+        active.link.slot = NO_SLOT
         active.context.recorder = None
-        active.channel.task = None
-        active.channel.workflow = None
+        active.link.task = None
+        active.link.workflow = None
         if isinstance(files := active.context.blob_files, AttemptFiles):
             files.close()
         self._async_slots.discard(message.slot)
@@ -114,8 +114,8 @@ class ActiveAttempts:
         Nothing is sent if the attempt has already finished. After the message, a worker with its own process drains: it
         starts no more attempts and is replaced. A worker in the peer's process cannot be replaced, so it continues.
         """
-        if not active.channel.is_interruption_announced and active in self:
-            active.channel.is_interruption_announced = True
+        if not active.link.is_interruption_announced and active in self:
+            active.link.is_interruption_announced = True
             self._peer.send(AttemptInterrupted(active.slot), batch=True)
             self.is_draining = self._mode.has_own_process
 
@@ -128,16 +128,16 @@ class ActiveAttempts:
     def enter_call(self, active: ActiveAttempt) -> int:
         """Record that the calling thread runs a synchronous handler or step.
 
-        The peer sees this as an activity in shared memory. The attempt's `channel` stores which thread to interrupt.
+        The peer sees this as an activity in shared memory. The attempt's `link` stores which thread to interrupt.
 
         Return the ID to pass to `leave`, or `ABANDONED` if the peer has requeued the attempt and the code must not run.
         """
-        channel = active.channel
-        activity_id = self._state.enter(channel.slot, ActivityKind.CALL)
-        channel.thread = threading.get_ident()
-        channel.activity_id = activity_id
+        link = active.link
+        activity_id = self._state.enter(link.slot, ActivityKind.CALL)
+        link.thread = threading.get_ident()
+        link.activity_id = activity_id
         if self._gevent is not None:
-            channel.greenlet = self._gevent.getcurrent()
+            link.greenlet = self._gevent.getcurrent()
         return activity_id
 
     def enter_body(self, active: ActiveAttempt) -> int:
@@ -145,19 +145,19 @@ class ActiveAttempts:
 
         Return the ID to pass to `leave`, or `ABANDONED` if the peer has requeued the attempt and the code must not run.
         """
-        channel = active.channel
-        activity_id = self._state.enter(channel.slot, ActivityKind.BODY)
-        # Under gevent, an interruption finds the running code through `channel.greenlet`. That attribute is left alone
+        link = active.link
+        activity_id = self._state.enter(link.slot, ActivityKind.BODY)
+        # Under gevent, an interruption finds the running code through `link.greenlet`. That attribute is left alone
         # while a synchronous step owns it (`thread` is set), and after the attempt has ended (`NO_SLOT`).
-        if self._gevent is not None and channel.thread is None and channel.slot != NO_SLOT:
-            channel.greenlet = self._gevent.getcurrent()
+        if self._gevent is not None and link.thread is None and link.slot != NO_SLOT:
+            link.greenlet = self._gevent.getcurrent()
         return activity_id
 
     def end_step(self, active: ActiveAttempt) -> int:
         """Record that a synchronous step has returned. Return the activity that its thread must still `leave`."""
         self._peer.exit_if_in_forked_child()
-        active.channel.thread = None
-        return active.channel.activity_id
+        active.link.thread = None
+        return active.link.activity_id
 
     def leave(self, activity_id: int) -> None:
         """Record that a thread has left the code for which it called `enter_call` or `enter_body`."""
@@ -168,9 +168,9 @@ class ActiveAttempts:
 
         The calling thread only waits meanwhile, so it does not count as executing the attempt.
         """
-        self.leave(active.channel.activity_id)
+        self.leave(active.link.activity_id)
         try:
-            return self._loop.run(active.channel.adopt(awaitable))
+            return self._loop.run(active.link.adopt(awaitable))
         finally:
             if self.enter_call(active) == ABANDONED:  # The peer has requeued the attempt, so its code must not go on.
                 wait_forever()

@@ -24,9 +24,9 @@ class Attributable(Protocol):
 
 
 def find_owner(context: Context | None) -> Attributable | None:
-    """Return the channel of the attempt for which a context works, if it runs in a worker."""
-    channel: Any = None if context is None else context.channel
-    return channel if hasattr(channel, "slot") else None
+    """Return the link of the attempt for which a context works, if it runs in a worker."""
+    link: Any = None if context is None else context.link
+    return link if hasattr(link, "slot") else None
 
 
 def wait_forever() -> NoReturn:

@@ -128,7 +128,7 @@ class Monitor:
         self.steps.check()
         if self.heartbeat.is_loop_blocked:
             for active in self.attempts.snapshot():
-                if (workflow := active.channel.workflow) is not None:
+                if (workflow := active.link.workflow) is not None:
                     workflow.wake_if_due()
         if self.steps.has_stuck_step and self.mode.has_own_process:
             self.stopper.give_up_stuck_steps()

@@ -39,8 +39,8 @@ from quorate.node.invocation.calls import (
     log_failure,
 )
 from quorate.node.system.clock import RunningClock
+from quorate.node.workers.process.attempt_link import AttemptLink
 from quorate.node.workers.process.attempts import ActiveAttempt, ActiveAttempts, WorkerMode
-from quorate.node.workers.process.channel import AttemptChannel
 from quorate.node.workers.process.event_loop import HandlerLoop
 from quorate.node.workers.process.heartbeat import Heartbeat
 from quorate.node.workers.process.monitor import STOP_POLL_S, Monitor
@@ -246,7 +246,7 @@ class AttemptRunner:
             case SetThreadLimit(limit, step_limit):
                 self._threads.set_limit(limit, step_limit)
             case JournalNews(slot, page) if active := self._attempts.get(slot):
-                if (workflow := active.channel.workflow) is not None:
+                if (workflow := active.link.workflow) is not None:
                     workflow.execution.post(page)
             case EvictWorkflow(task, fence):
                 self._workflows.evict(task, fence)
@@ -313,18 +313,18 @@ class AttemptRunner:
         else:
             self._threads.put(partial(self._run, active), attempt.priority)
 
-    def _connect(self, context: Context, attempt: Attempt, slot: int) -> AttemptChannel:
-        """Give a context access to this worker and its peer, and return its new channel."""
-        channel = AttemptChannel(attempt, slot, self._peer, self._clock, self._settings)
-        context.channel = channel
-        context.recorder = channel
+    def _connect(self, context: Context, attempt: Attempt, slot: int) -> AttemptLink:
+        """Give a context access to this worker and its peer, and return its new link."""
+        link = AttemptLink(attempt, slot, self._peer, self._clock, self._settings)
+        context.link = link
+        context.recorder = link
         context.blob_files = AttemptFiles(self._blob_files, attempt.task)
         context.hooks = self._registry.hooks
         context.find_handler = self._registry.get
         if attempt.fence:  # An attempt without a fencing token started without a lease.
             context.lost = LeaseSignal(context.notifier, self._state.lease_remaining_s)
             context.has_lease = self._state.has_lease
-        return channel
+        return link
 
     # --- Attempts ---
 
@@ -354,7 +354,7 @@ class AttemptRunner:
         host = parked or WorkflowHost(
             active, self._variables, self._workflows, self._attempts, self._loop, self._threads, self._steps
         )
-        active.channel.workflow = host
+        active.link.workflow = host
         active.context.notifier.add_listener(host.notify)
         if parked is None:
             host.notify()
@@ -372,7 +372,7 @@ class AttemptRunner:
         cpu_ms = (time.thread_time() - cpu_before_s) * 1000
         self._attempts.finish(AttemptFinished(active.slot, outcome, ran_ms, cpu_ms), batch=self._threads.has_queued)
         # `enter_call` has recorded this thread as an activity, which ends here.
-        self._attempts.leave(active.channel.activity_id)
+        self._attempts.leave(active.link.activity_id)
 
     async def _run_async(self, active: ActiveAttempt) -> None:
         """Run an async handler in the current asyncio task, and send its outcome.
@@ -380,12 +380,12 @@ class AttemptRunner:
         The large values that the handler can read are fetched first. After a cancellation or timeout, the outcome waits
         until the handler's calls of `asyncio.to_thread` have ended, so that a retry cannot overlap with them.
         """
-        slot, handler, context, channel = active
+        slot, handler, context, link = active
         if not self._begin(active):
             return
-        channel.task = asyncio.current_task()
+        link.task = asyncio.current_task()
         if _may_have_large_values(context.assignment):
-            await _prefetch(context, channel)
+            await _prefetch(context, link)
             if reason := context.peek_stop_reason():  # The attempt was stopped while it waited for its values.
                 self._attempts.finish(AttemptFinished(slot, Returned(reason)), batch=True)
                 return
@@ -395,7 +395,7 @@ class AttemptRunner:
             # The worker interrupts that thread only while `is_interrupted` is false. Cancelling the asyncio task has
             # set the flag, although the thread got no exception, so clear it. Once the worker has told the peer that it
             # is interrupting the attempt, `&=` leaves the flag unchanged, so that the thread gets only one exception.
-            context.notifier.is_interrupted &= channel.is_interruption_announced
+            context.notifier.is_interrupted &= link.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)
         # The count includes this attempt. If there are others, the message waits briefly for theirs to join it.
@@ -431,7 +431,7 @@ def _may_have_large_values(attempt: Attempt) -> bool:
     return has_marker(attempt.args, REFERENCE_MARKER) or bool(attempt.results or attempt.checkpoints)
 
 
-async def _prefetch(context: Context, channel: AttemptChannel) -> None:
+async def _prefetch(context: Context, link: AttemptLink) -> None:
     """Fetch every large value that an async handler can read, before the handler starts.
 
     Reading a value is a synchronous call, which would block the shared event loop while the value is transferred from
@@ -444,5 +444,5 @@ async def _prefetch(context: Context, channel: AttemptChannel) -> None:
         return
     # The attempt must report an outcome even if it is cancelled, or if the OS refuses a thread.
     with contextlib.suppress(asyncio.CancelledError, RuntimeError):
-        fetching = context.open_values().prefetch(wanted, channel.call_async)
+        fetching = context.open_values().prefetch(wanted, link.call_async)
         context.unreadable_blobs = await await_until_stopped(fetching, context)

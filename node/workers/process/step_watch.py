@@ -54,7 +54,7 @@ class _Watched:
     @property
     def needs_loop(self) -> bool:
         """Whether the step is async, or is a synchronous one that has returned a coroutine."""
-        return self.outcome is None and (self.step.is_async or self.active.channel.task is not None)
+        return self.outcome is None and (self.step.is_async or self.active.link.task is not None)
 
 
 def _has_threads(step: StepRun, outcome: AttemptOutcome) -> bool:
@@ -104,7 +104,7 @@ class StepWatch:
 
     def _forget(self, step: StepRun) -> None:
         if (watched := self._steps.pop(step, None)) is not None:
-            watched.active.channel.step_interruptions.pop(step.context, None)
+            watched.active.link.step_interruptions.pop(step.context, None)
 
     def check(self) -> None:
         """Report the steps whose last threads have ended, and time out or interrupt the others when they are due."""
@@ -164,14 +164,14 @@ class StepWatch:
     def _format_stack(self, watched: _Watched) -> str:
         """Return the stack of a step in its own thread, or else in another thread or in a child task."""
         step = watched.step
-        channel = watched.active.channel
-        greenlet = None if step.is_async else channel.greenlet  # Under gevent, a synchronous step runs in a greenlet.
+        link = watched.active.link
+        greenlet = None if step.is_async else link.greenlet  # Under gevent, a synchronous step runs in a greenlet.
         frames_by_thread = find_threads(step.context, greenlet)
-        own_thread = self._loop.thread if step.is_async else channel.thread
+        own_thread = self._loop.thread if step.is_async else link.thread
         frames = frames_by_thread.get(own_thread or 0) or next(iter(frames_by_thread.values()), [])
         frames = frames or find_child_frames(step.context, self._loop.thread)
-        # A synchronous step has an asyncio task only if it has returned a coroutine, and the channel holds that task.
-        task = step.task if step.is_async else channel.task
+        # A synchronous step has an asyncio task only if it has returned a coroutine, and the link holds that task.
+        task = step.task if step.is_async else link.task
         return format_stack(add_awaiting_frames(task, frames))
 
     def _stop(self, watched: _Watched, now: float) -> None:
@@ -212,12 +212,12 @@ class StepWatch:
     def _interrupt(self, watched: _Watched) -> None:
         """Try to raise `Interrupted` in a step's threads, and in an asyncio task of it that blocks the event loop."""
         step = watched.step
-        channel = watched.active.channel
-        if (interruption := channel.step_interruptions.get(step.context)) is None:
-            # Under gevent, the channel records the greenlet of a synchronous step. An async one runs on the event loop.
-            greenlet = None if step.is_async else channel.greenlet
+        link = watched.active.link
+        if (interruption := link.step_interruptions.get(step.context)) is None:
+            # Under gevent, the link records the greenlet of a synchronous step. An async one runs on the event loop.
+            greenlet = None if step.is_async else link.greenlet
             interruption = Interruption(step.context, partial(self._announce, watched), greenlet)
-            channel.step_interruptions[step.context] = interruption
+            link.step_interruptions[step.context] = interruption
         # Only an isolated worker handles the signal that interrupts its main thread. The blocked threads are those of
         # workflow functions that wait in a synchronous call, so the search for the step's code skips them.
         interruption.try_from_outside(signals_main_thread=self._mode.isolated, ignored=self._blocked_threads)

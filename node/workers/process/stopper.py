@@ -22,8 +22,8 @@ from quorate.node.invocation.interruption import (
     grace_s,
 )
 from quorate.node.system.clock import RunningClock
+from quorate.node.workers.process.attempt_link import AttemptLink
 from quorate.node.workers.process.attempts import ActiveAttempt, ActiveAttempts, WorkerMode
-from quorate.node.workers.process.channel import AttemptChannel
 from quorate.node.workers.process.event_loop import HandlerLoop
 from quorate.node.workers.process.heartbeat import Heartbeat
 from quorate.node.workers.process.peer_link import PeerLink
@@ -58,13 +58,13 @@ class AttemptStopper:
         The stack is taken first, so that it shows where the handler was and not its cleanup. The peer reports the
         attempt as stopping when it receives the stack. No stack is sent for an attempt that has not started.
         """
-        if active.channel.stopped_at:
+        if active.link.stopped_at:
             return  # It has been asked before, and keeps the first reason.
-        active.channel.stopped_at = self.clock.now()
+        active.link.stopped_at = self.clock.now()
         frames = self._find_executing_frames(active)
         # An attempt that only waits for a blocked event loop is not at fault, so no stack is sent for it.
         is_waiting_for_loop = active.handler.is_async and not frames and self.heartbeat.is_loop_blocked
-        frames = add_awaiting_frames(_find_handler_task(active.channel), frames)
+        frames = add_awaiting_frames(_find_handler_task(active.link), frames)
         if self.state.started_at(active.slot) and not is_waiting_for_loop:
             self.peer.send(AttemptStack(active.slot, reason, format_stack(frames)), batch=True)
         active.context.cancelled.set(reason)
@@ -82,28 +82,28 @@ class AttemptStopper:
         running = [
             active
             for active in self.attempts.snapshot()
-            if not active.channel.stopped_at and not self.attempts.is_abandoned(active)
+            if not active.link.stopped_at and not self.attempts.is_abandoned(active)
         ]
-        workflows = [active.channel.workflow for active in running]
+        workflows = [active.link.workflow for active in running]
         if all(workflow is not None and workflow.execution.has_only_stuck_steps for workflow in workflows):
             for active in running:
                 self.stop(active, STUCK_STEP)
 
     def _find_executing_frames(self, active: ActiveAttempt) -> list[FrameType]:
         """Return the frames in which a thread is executing the handler, or else one of its steps."""
-        frames = self._find_frames(active.context, active.channel)
-        if (workflow := active.channel.workflow) is not None:
+        frames = self._find_frames(active.context, active.link)
+        if (workflow := active.link.workflow) is not None:
             for step in workflow.execution.list_steps():
                 if frames:
                     break
-                frames = self._find_frames(step.context, active.channel)
+                frames = self._find_frames(step.context, active.link)
         return frames
 
-    def _find_frames(self, context: Context, channel: AttemptChannel) -> list[FrameType]:
+    def _find_frames(self, context: Context, link: AttemptLink) -> list[FrameType]:
         """Return the frames of a handler or step in its own thread, or else in another thread or in a child task."""
-        frames_by_thread = find_threads(context, channel.greenlet, self.blocked_threads)
-        # Only synchronous code sets `channel.thread`. Async code runs in the thread of the event loop.
-        own_thread = channel.thread or self.loop.thread or 0
+        frames_by_thread = find_threads(context, link.greenlet, self.blocked_threads)
+        # Only synchronous code sets `link.thread`. Async code runs in the thread of the event loop.
+        own_thread = link.thread or self.loop.thread or 0
         frames = frames_by_thread.get(own_thread) or next(iter(frames_by_thread.values()), [])
         return frames or find_child_frames(context, self.loop.thread)
 
@@ -120,10 +120,10 @@ class AttemptStopper:
         for slot, active in list(self._to_interrupt.items()):
             notifier = active.context.notifier
             has_finished = active not in self.attempts
-            if has_finished or (active.channel.is_interruption_announced and notifier.is_interrupted):
+            if has_finished or (active.link.is_interruption_announced and notifier.is_interrupted):
                 if self._to_interrupt.get(slot) is active:  # Another thread may have stopped the slot's next attempt.
                     del self._to_interrupt[slot]
-            elif now - active.channel.stopped_at >= grace_s(active.context) and not notifier.is_interrupted:
+            elif now - active.link.stopped_at >= grace_s(active.context) and not notifier.is_interrupted:
                 self._interrupt(active)
 
     def _interrupt(self, active: ActiveAttempt) -> None:
@@ -133,13 +133,13 @@ class AttemptStopper:
         isolated worker interrupts its main thread with SIGURG, which also ends a blocking call. `blocked_threads` are
         skipped, because they belong to waiting workflows and run no code.
         """
-        channel = active.channel
-        if channel.interruption is None:
+        link = active.link
+        if link.interruption is None:
             announce = partial(self.attempts.announce_interruption, active)
-            channel.interruption = Interruption(active.context, announce, channel.greenlet)
-        channel.interruption.try_from_outside(signals_main_thread=self.mode.isolated, ignored=self.blocked_threads)
+            link.interruption = Interruption(active.context, announce, link.greenlet)
+        link.interruption.try_from_outside(signals_main_thread=self.mode.isolated, ignored=self.blocked_threads)
         if self.heartbeat.is_loop_blocked:
-            channel.interruption.try_child_task(self.loop.thread)
+            link.interruption.try_child_task(self.loop.thread)
 
     def on_interrupt_signal(self, frame: FrameType | None) -> None:
         """Handle SIGURG in an isolated worker, by raising `Interrupted` in the handler or step on its main thread.
@@ -150,16 +150,16 @@ class AttemptStopper:
         if self.peer.is_in_forked_child:
             return  # A handler has forked this process, and the attempts belong to the worker.
         for active in self.attempts.snapshot():
-            for interruption in (active.channel.interruption, *active.channel.step_interruptions.copy().values()):
+            for interruption in (active.link.interruption, *active.link.step_interruptions.copy().values()):
                 if interruption is not None:
                     interruption.raise_in(frame)
 
 
-def _find_handler_task(channel: AttemptChannel) -> "asyncio.Task[Any] | None":
+def _find_handler_task(link: AttemptLink) -> "asyncio.Task[Any] | None":
     """Return the asyncio task whose `await` keeps an attempt from ending, if there is one."""
-    workflow = channel.workflow
-    # `channel.thread` is set while a workflow runs a synchronous step. As for a synchronous handler, `channel.task`
+    workflow = link.workflow
+    # `link.thread` is set while a workflow runs a synchronous step. As for a synchronous handler, `link.task`
     # then runs the coroutine that the step has returned, if any.
-    if workflow is not None and channel.thread is None:
+    if workflow is not None and link.thread is None:
         return workflow.find_busy_task()
-    return channel.task
+    return link.task

@@ -263,7 +263,7 @@ class WorkflowHost:
         Without `may_interrupt`, which is a setting in an embedded peer, the function is only logged.
         """
         context = self.execution.context
-        greenlet = self._active.channel.greenlet
+        greenlet = self._active.link.greenlet
         blocked = self._hosts.blocked_threads
         if self._interruption is None:  # The function is logged only once.
             threads = {} if self.execution.thread is None else find_threads(context, greenlet, blocked)
@@ -289,7 +289,7 @@ class WorkflowHost:
             for branch in body.loop.branches.unfinished.copy():
                 if getattr(branch, "_fut_waiter", None) is None:  # asyncio sets it while a task awaits a future.
                     return branch
-        return next(iter(self._active.channel.step_tasks.copy()), body.main)
+        return next(iter(self._active.link.step_tasks.copy()), body.main)
 
     # --- Turns ---
 
@@ -378,7 +378,7 @@ class WorkflowHost:
     def send(self, request: RpcRequest, reply: Callable[[RpcResponse], None]) -> None:
         """Send a request at once, unless other work is queued whose requests can join it in a batch."""
         is_busy = self._hosts.threads.has_queued or self._step_threads.has_queued
-        self._active.channel.send(request, reply, batch=is_busy)
+        self._active.link.send(request, reply, batch=is_busy)
 
     def start_step(self, step: StepRun) -> None:
         active = self._active
@@ -395,12 +395,12 @@ class WorkflowHost:
         started_at = time.monotonic()
 
         def on_end(outcome: AttemptOutcome) -> None:
-            del active.channel.step_tasks[task]
+            del active.link.step_tasks[task]
             self._steps_s += time.monotonic() - started_at
             self._report_step(step, outcome)
 
         task = step.start_task(partial(self._steps.begin, active, step), on_end)
-        active.channel.step_tasks[task] = None
+        active.link.step_tasks[task] = None
 
     def _run_step(self, active: ActiveAttempt, step: StepRun) -> None:
         """Run a synchronous step on the calling thread, unless it was cancelled or abandoned while it was queued."""

@@ -50,8 +50,8 @@ SETTINGS = StagingSettings(
 )
 
 
-class ScriptedChannel:
-    """An RPC channel that records requests and returns predefined responses."""
+class ScriptedLink:
+    """An RPC link that records requests and returns predefined responses."""
 
     def __init__(self, *responses: RpcResponse) -> None:
         self.responses = list(responses)
@@ -66,11 +66,11 @@ class ScriptedChannel:
 
 def context_with(
     *responses: RpcResponse, checkpoints: tuple[SavedCheckpoint, ...] = ()
-) -> tuple[Context, ScriptedChannel]:
-    channel = ScriptedChannel(*responses)
+) -> tuple[Context, ScriptedLink]:
+    link = ScriptedLink(*responses)
     context = Context(msgspec.structs.replace(make_attempt("t.add"), checkpoints=checkpoints), SETTINGS)
-    context.channel = channel
-    return context, channel
+    context.link = link
+    return context, link
 
 
 @pytest.fixture
@@ -140,10 +140,10 @@ def test_total_size_of_uncommitted_side_effects_of_a_handler_is_limited() -> Non
 
 
 def test_get_returns_value_and_version() -> None:
-    context, channel = context_with(ValueReply(b'{"n":1}', 7), ValueReply(None, 0))
+    context, link = context_with(ValueReply(b'{"n":1}', 7), ValueReply(None, 0))
     assert context.get("k") == ({"n": 1}, 7)
     assert context.get("nothing") == (None, 0)
-    assert channel.requests == [GetValue("shop", "k"), GetValue("shop", "nothing")]
+    assert link.requests == [GetValue("shop", "k"), GetValue("shop", "nothing")]
 
 
 @pytest.mark.parametrize(
@@ -158,10 +158,10 @@ def test_get_returns_value_and_version() -> None:
 def test_failure_to_save_checkpoint_raises_the_exception_that_matches_its_cause(
     response: RpcResponse, error: type[OperationFailedError]
 ) -> None:
-    context, channel = context_with(response)
+    context, link = context_with(response)
     with pytest.raises(error):
         context.checkpoint({"n": 1})
-    (request,) = channel.requests
+    (request,) = link.requests
     assert isinstance(request, SaveCheckpoint)
     assert (request.task, request.fence) == (context.task, context.fence)
 
@@ -171,27 +171,27 @@ def saved(number: int, state: bytes, checksum: bytes | None = None) -> SavedChec
 
 
 def test_restore_reports_checkpoint_with_bad_checksum_and_uses_previous_one() -> None:
-    context, channel = context_with(Done(), checkpoints=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
+    context, link = context_with(Done(), checkpoints=(saved(2, b"2", b"0" * 16), saved(1, b"1")))
     assert context.restored == 1
-    assert channel.requests == [RejectCheckpoint(context.task, context.raw_fence, 2, "checksum")]
+    assert link.requests == [RejectCheckpoint(context.task, context.raw_fence, 2, "checksum")]
 
 
 def test_exception_in_checkpoint_validator_propagates_without_discarding_checkpoint() -> None:
-    context, channel = context_with(checkpoints=(saved(1, b"1"),))
+    context, link = context_with(checkpoints=(saved(1, b"1"),))
 
     def broken(_state: object) -> bool:
         raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
         context.restore(check=broken)
-    assert channel.requests == []
+    assert link.requests == []
 
 
 def test_restore_returns_none_without_valid_checkpoint() -> None:
-    context, channel = context_with(Done(), Unknown(), checkpoints=(saved(2, b"2"), saved(1, b"1")))
+    context, link = context_with(Done(), Unknown(), checkpoints=(saved(2, b"2"), saved(1, b"1")))
     assert context.restore(check=lambda _state: False) is None
     assert context.restored is None
-    assert len(channel.requests) == 2
+    assert len(link.requests) == 2
 
 
 def test_checkpoint_due_becomes_true_once_the_checkpoint_interval_has_elapsed() -> None:

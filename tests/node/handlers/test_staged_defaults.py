@@ -18,7 +18,7 @@ GENTLE = TaskConfigRecord("gentle", 9, TaskConfig(timeout_ms=2_000, retries=1, m
 NAMESPACE_RETRY, CLUSTER_RETRY = Retry(5), Retry(8)
 
 
-class DefaultsChannel:
+class DefaultsLink:
     def __init__(
         self, declared: Declaration | None, retry: Retry | None, configured: TaskConfigRecord | None = None
     ) -> None:
@@ -30,13 +30,11 @@ class DefaultsChannel:
         return self.defaults
 
 
-def stage_tasks(
-    channel: DefaultsChannel, *names: str, attempt: Attempt | None = None, **options: object
-) -> list[NewTask]:
+def stage_tasks(link: DefaultsLink, *names: str, attempt: Attempt | None = None, **options: object) -> list[NewTask]:
     context = Context(
         attempt or make_attempt("t.add"), StagingSettings(task_defaults=ClusterDefaults(retry=CLUSTER_RETRY))
     )
-    context.channel = channel
+    context.link = link
     for name in names:
         context.submit(quorate.task(name)(_nothing).options(**options) if options else name)  # type: ignore[arg-type]  # Arbitrary options.
     return list(context.staged)
@@ -47,32 +45,32 @@ def _nothing() -> None:
 
 
 def test_defaults_come_from_handler_then_namespace_then_cluster() -> None:
-    (task,) = stage_tasks(DefaultsChannel(DECLARED, NAMESPACE_RETRY), "h")
+    (task,) = stage_tasks(DefaultsLink(DECLARED, NAMESPACE_RETRY), "h")
     assert (task.queue, task.priority, task.timeout_ms, task.retry) == ("slow", 4, 7_000, Retry(3))
-    (task,) = stage_tasks(DefaultsChannel(None, NAMESPACE_RETRY), "h")
+    (task,) = stage_tasks(DefaultsLink(None, NAMESPACE_RETRY), "h")
     assert (task.queue, task.priority, task.timeout_ms, task.retry) == ("default", 0, 300_000, NAMESPACE_RETRY)
-    (task,) = stage_tasks(DefaultsChannel(None, None), "h")
+    (task,) = stage_tasks(DefaultsLink(None, None), "h")
     assert task.retry == CLUSTER_RETRY
 
 
 def test_explicit_options_override_defaults() -> None:
-    (task,) = stage_tasks(DefaultsChannel(DECLARED, None), "h", queue="fast", timeout=1.0)
+    (task,) = stage_tasks(DefaultsLink(DECLARED, None), "h", queue="fast", timeout=1.0)
     assert (task.queue, task.timeout_ms) == ("fast", 1_000)
 
 
 def test_explicitly_named_task_config_must_exist_and_its_version_is_recorded() -> None:
-    (task,) = stage_tasks(DefaultsChannel(None, None, GENTLE), "h", config="gentle")
+    (task,) = stage_tasks(DefaultsLink(None, None, GENTLE), "h", config="gentle")
     assert (task.timeout_ms, task.retry) == (2_000, Retry(1))
     assert task.options is not None
     assert task.options.config == "gentle@9"
     with pytest.raises(InvalidEffectError, match=r"task config .* does not exist"):
-        stage_tasks(DefaultsChannel(None, None), "h", config="gentle")
+        stage_tasks(DefaultsLink(None, None), "h", config="gentle")
 
 
 def test_default_options_are_fetched_once_for_each_submitted_handler_name() -> None:
-    channel = DefaultsChannel(DECLARED, None)
-    assert len(stage_tasks(channel, "h", "h", "g")) == 3
-    assert channel.requests == [GetDefaults("h", "shop", ""), GetDefaults("g", "shop", "")]
+    link = DefaultsLink(DECLARED, None)
+    assert len(stage_tasks(link, "h", "h", "g")) == 3
+    assert link.requests == [GetDefaults("h", "shop", ""), GetDefaults("g", "shop", "")]
 
 
 async def test_defaults_apply_in_child_process() -> None:

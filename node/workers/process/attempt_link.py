@@ -46,7 +46,7 @@ class HostedWorkflow(Protocol):
     def wake_if_due(self) -> None: ...
 
 
-class AttemptChannel:
+class AttemptLink:
     """Sends the requests of one attempt, keeps its log and progress, and records where its code is running."""
 
     # The defaults are class attributes, because most attempts change few of them.
@@ -237,8 +237,8 @@ def _is_timeout(response: RpcResponse) -> bool:
 
 def _interrupt_client_caller() -> None:
     """Reach a handler that only calls a client in a loop, and is therefore never seen in its own code."""
-    if (context := current_or_none()) is not None and isinstance(context.channel, AttemptChannel):
-        context.channel.interrupt_on_return()
+    if (context := current_or_none()) is not None and isinstance(context.link, AttemptLink):
+        context.link.interrupt_on_return()
 
 
 RETURN_HOOKS.append(_interrupt_client_caller)
