@@ -3,6 +3,7 @@
 Invariants:
 - A call that has taken effect is replaced by a new one only if its saga has compensated. Without a choice, the saga
   has run a compensation for each such call, and the workflow has made no call after its error.
+- A failed call without a compensation keeps its ID, unless the operator has made a choice.
 - A call that a saga has undone never runs again with its ID, and no later execution receives its result. Only
   the operator's choice may keep the result of such a call, and only if the call precedes the saga.
 - A workflow that fails with the error of a call lists no call after that error, unless it has reported the error.
@@ -22,7 +23,7 @@ import msgspec
 from quorate.consensus.protocol.commands import IdempotentCommand, RetryTask
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workflows import BEFORE_SAGA, REPORT_STEP, UNDO_STEP, ObservedExecution
+from quorate.netsim.world.workflows import BEFORE_SAGA, REPORT_STEP, UNCOMPENSATED, UNDO_STEP, ObservedExecution
 from quorate.scheduling.model.journal import Called, Ended, Raised, Started
 from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State, TaskId
@@ -118,6 +119,7 @@ class RetriesRepeatNothing(LedgerChecker):
         runs = self._list_runs()
         self._check_reports(runs)
         self._check_replaced(runs)
+        self._check_uncompensated(runs)
         self._check_undone(runs)
 
     def _list_runs(self) -> dict[str, list[_Run]]:
@@ -168,6 +170,12 @@ class RetriesRepeatNothing(LedgerChecker):
                 is_chosen = bool(self._list_choices(old.execution.task, old.at, new.at) - {None})
                 if not compensations or (len(labels) > len(compensations) and not is_chosen):
                     raise self.violation(f"a retry repeated {labels} after the compensations {compensations}")
+
+    def _check_uncompensated(self, runs: dict[str, list[_Run]]) -> None:
+        for label, found in runs.items():
+            for old, new in pairwise(found) if label.endswith(UNCOMPENSATED) else ():
+                if old.call != new.call and not self._follows_choice(new.execution, old.at):
+                    raise self.violation(f"a retry gave a new ID to the step {label}, which had taken effect")
 
     def _list_compensations(self, runs: dict[str, list[_Run]], execution: ObservedExecution) -> list[str]:
         """List the compensations that ran between the same two retries as an execution."""

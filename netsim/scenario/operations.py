@@ -250,7 +250,7 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
 
 WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
-    "long_sleep", "deadlock", "serve", "handle", "send", "raise", "nested_raise", "early_step",
+    "long_sleep", "deadlock", "serve", "handle", "send", "raise", "nested_raise", "early_step", "lose_response",
 ]  # fmt: skip
 WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
 
@@ -285,6 +285,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             `send` finds the workflow by its own key, and then signals a new child three times, of which it reads two.
             `raise` is a step that always raises an exception, and `nested_raise` calls a child workflow with one.
             `early_step` must be the first action. It runs before the saga, which nevertheless undoes it.
+            `lose_response` is a step that takes effect and then raises an exception. It has no compensation.
         throttle: The key of a throttle that lets one workflow run at a time. The action `deadlock` calls a child with
             the same key, and catches the error.
         is_async: Whether the workflow is an `async def` function.

@@ -33,6 +33,7 @@ from quorate.netsim.world.workflows import (
     REPORT_STEP,
     SIGNAL,
     SYNC_WORKFLOW,
+    UNCOMPENSATED,
     UNDO_STEP,
     UPDATE,
     WORKFLOWS,
@@ -139,6 +140,12 @@ def fail_always() -> None:
 
 
 @workflows.step(retry=STEP_RETRY)
+def lose_response(label: str) -> None:
+    _begin_step(label, "step", is_large=False)
+    raise SimulatedError("injected by scenario")
+
+
+@workflows.step(retry=STEP_RETRY)
 def undo_step(label: str) -> StepResult:
     """A compensation that receives an argument of its call, from which a retry can tell what it has undone."""
     return _begin_step(UNDO_STEP + label, "undo", is_large=False)
@@ -197,6 +204,8 @@ class _Performer:
             action = self.script.actions[self.index]
             if action == "restart":
                 self._restart()
+            if action == "lose_response":
+                lose_response(self.label + UNCOMPENSATED)
             if undo is not None:
                 self._register_compensation(undo, action)
             if action == "spawn":

@@ -6,7 +6,8 @@ has compensated since then, or else the error itself.
 
 | Call | In the retry |
 |---|---|
-| In such a saga, or made after the error by code that handles it | It is *discarded*, so a new call takes its place. |
+| Made after the error by code that handles it | It is *discarded*, so a new call takes its place. |
+| In such a saga | It is discarded too, unless it has failed at the end of the saga and has no compensation. |
 | A timer that was started after the error | It is discarded too. |
 | Any other call without a result, unless the code had acted on that before the error | It is *repeated* with its ID. |
 | The rest | It keeps its outcome. |
@@ -70,12 +71,26 @@ class SagaBlock:
         registers_compensations_first = first_call in self.paired
         return self.paired if registers_compensations_first else []
 
+    def list_uncompensated_failures(self, may_have_effect: Set[TaskId]) -> list[Call]:
+        """List the calls without a compensation, provided that they end the block and that all of them have failed.
+
+        In `undo(release); reserve(); ship()`, this is a failed `ship`. Any other arrangement gives an empty list,
+        because a compensation may then be meant for one of these calls, or for several calls at once.
+        """
+        calls = [call for call in self.calls if call.record.can_take_effect]
+        if self.unpaired_compensations or calls[: len(self.paired)] != self.paired:
+            return []
+        unpaired = calls[len(self.paired) :]
+        return [] if any(call.id in may_have_effect for call in unpaired) else unpaired
+
     def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
         """Return the digests of the compensations' arguments that may be meant for a call outside the block.
 
         The code does not say which call a compensation undoes, so a shared argument serves as evidence. An argument is
         *explained*, and left out, if one of the block's calls in `may_have_effect` has received it too. For example, if
         the block registers `refund(order)` and then calls `charge(order)`, a successful charge explains `order`.
+
+        `may_have_effect` has the calls that have succeeded, still run, or failed after a successful call of their own.
         """
         digests: set[str] = set()
         for call in self.calls:
@@ -167,7 +182,8 @@ def plan_rewind(run: FailedRun) -> Raised:
     first_saga = min(sagas, key=lambda block: block.number, default=None)
     point = run.error_at if first_saga is None else first_saga.entered_at
     in_sagas = {call for block in sagas for call in block.calls}
-    discarded = {call for call in run.calls if call in in_sagas or _is_reaction(call, run.error_at)}
+    replaced = in_sagas - _find_uncompensated_failures(run, sagas)
+    discarded = {call for call in run.calls if call in replaced or _is_reaction(call, run.error_at)}
     later = [call for call in run.calls if call.number > point and call not in discarded]
 
     # If the code has used a random generator since the first saga began, the retry gives it new values from there on.
@@ -183,8 +199,20 @@ def plan_rewind(run: FailedRun) -> Raised:
         unordered=tuple([call.id for call in later]),
         replies=tuple([position for position, answer in run.answers.items() if answer.number > point]),
         reseeded_saga=first_saga.number if first_saga is not None and needs_new_values else 0,
-        point=_summarize(run, sagas, at_risk),
+        point=_summarize(run, sagas, at_risk, replaced),
     )
+
+
+def _find_uncompensated_failures(run: FailedRun, sagas: Sequence[SagaBlock]) -> set[Call]:
+    """Return the failed calls in `sagas` that keep their IDs, because nothing has undone them.
+
+    A payment at the end of a saga may have taken effect although its response was lost. With a new ID, a retry would
+    pay again.
+    """
+    failures = {call for block in sagas for call in block.list_uncompensated_failures(run.may_have_effect)}
+    # A call in nested blocks may have a compensation in only one of them.
+    paired = {call for block in run.compensated for call in block.paired}
+    return {call for call in failures - paired if _must_repeat(call, run)}
 
 
 def _is_reaction(call: Call, error_at: int) -> bool:
@@ -205,8 +233,8 @@ def _is_reaction(call: Call, error_at: int) -> bool:
 def _must_repeat(call: Call, run: FailedRun) -> bool:
     """Return whether a retry makes a call again with the same ID, provided that it does not discard the call.
 
-    That is the case if the call has failed, was cancelled or is unfinished, and the code had not acted on that before
-    the error.
+    A call is repeated if it has failed, was cancelled or is unfinished, and the code had not seen that outcome before
+    the error. Detached tasks and compensations are never repeated, and a fired timer only if it has caused the error.
     """
     # The workflow never receives the result of a detached task, so the lack of one is no failure.
     if call.record.kind == "detached" or call.id in run.succeeded:
@@ -219,12 +247,15 @@ def _must_repeat(call: Call, run: FailedRun) -> bool:
     return call.observed_at is None or call.observed_at >= run.error_at
 
 
-def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -> RetryPoint:
+def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call], replaced: Set[Call]) -> RetryPoint:
     """Name the calls that decide whether a retry is safe, for the preview that an operator sees.
 
     `sagas` are the blocks that the retry runs again. The calls `at_risk` may run again even if they have succeeded.
-    The preview lists the calls that have completed, those of them that the retry runs again, those that it keeps
-    although a compensation may have undone them, and the calls and answers that came after the error.
+    `replaced` has the calls of `sagas` that get new IDs.
+
+    A call counts as `completed` if it may have taken effect and no compensation has certainly undone it. Of these
+    calls, the retry runs `repeats` again, and keeps `maybe_undone` although a compensation may have undone them.
+    `after_error` lists the calls and the answers to updates that came after the error.
     """
     calls = [call for call in run.calls if call.record.can_take_effect]
     # This covers every compensated saga, including those of earlier failures that the code has handled.
@@ -239,9 +270,12 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call]) -
     in_sagas_or_causes = [call for call in calls if call in in_sagas or call.id in run.causes]
     first_calls = in_sagas_or_causes or [call for call in run.calls if _must_repeat(call, run)]
     repeats = [call.record.name for call in completed if call in at_risk]
+    # A failed call may have taken effect too, and a service cannot recognize it under a new ID.
+    repeats += [call.record.name for call in calls if call in replaced and call not in undone]
     kept = [call for call in completed if call not in in_sagas]
     maybe_undone = _list_maybe_undone(run, sagas, kept)
-    # Several compensations often share an argument, such as the order's ID, so the preview names all of them.
+    # Only a shared argument, such as an order's ID, suggests which compensation has undone a call. Several
+    # compensations often have that argument, so `undone_by` names all compensations of `sagas`.
     compensations = [call.record.name for call in in_sagas if call.record.compensates]
     return RetryPoint(
         call=first_calls[0].record.name if first_calls else "",

@@ -129,7 +129,66 @@ def test_charge_before_a_saga_is_not_repeated_and_the_saga_gets_new_ids(services
     assert read_advice(services.await_failure(handle)) == ("continue at `reserve`", None)
     handle.retry().result()
     assert services.ledger == ["charge", *["reserve", "release"] * failures, "reserve", "ship"]
-    assert len(set(services.ids["ship"])) == failures + 1
+    assert len(set(services.ids["reserve"])) == failures + 1
+
+
+@pytest.mark.parametrize(("has_compensation", "id_count"), [(False, 1), (True, 3)])
+def test_failed_call_in_a_saga_gets_a_new_id_only_if_it_was_undone(
+    services: Services, has_compensation: bool, id_count: int
+) -> None:
+    def order() -> None:
+        with quorate.saga() as undo:
+            undo(services.sync["release"])
+            services.sync["reserve"]()
+            if has_compensation:
+                undo(services.sync["notify"])
+            services.sync["ship"]()
+
+    handle = services.start(order)
+    handle.exception()
+    services.await_failure(handle.retry()).retry().result()
+    assert services.ledger[-2:] == ["reserve", "ship"]
+    assert len(set(services.ids["ship"])) == id_count
+
+
+def test_failed_call_keeps_its_id_across_a_retry_that_does_not_reach_it(services: Services) -> None:
+    def order() -> None:
+        services.reserve_and_ship()
+
+    handle = services.fail(order)
+    services.down = {"reserve"}
+    services.await_failure(handle.retry()).retry().result()
+    assert services.ledger == ["reserve", "release", "release", "reserve", "ship"]
+    assert len(set(services.ids["ship"])) == 1
+
+
+def test_failed_call_is_a_new_call_if_the_saga_gives_it_other_arguments(services: Services) -> None:
+    def order() -> None:
+        with quorate.saga() as undo:
+            undo(services.sync["release"])
+            services.sync["reserve"]()
+            services.sync["ship"](quorate.current().uuid().hex)
+
+    services.fail(order).retry().result()
+    assert len(set(services.ids["ship"])) == 2
+
+
+def test_failed_call_gets_a_new_id_if_a_later_compensation_may_be_its_own(services: Services) -> None:
+    def order() -> None:
+        with quorate.saga() as undo:
+            undo(services.sync["release"])
+            services.sync["reserve"]()
+            try:
+                services.sync["ship"]()
+            finally:
+                undo(services.sync["notify"])
+
+    handle = services.fail(order)
+    check_needs_choice(
+        services.cluster, handle, "continue at `reserve`, and repeat `ship`, which may not have been undone"
+    )
+    handle.retry(from_="failure").result()
+    assert len(set(services.ids["ship"])) == 2
 
 
 def test_retry_from_the_start_repeats_every_call(services: Services) -> None:
@@ -306,7 +365,7 @@ def test_saga_that_registers_compensations_after_their_calls_needs_a_choice(
             services.sync["charge"]()
             services.sync["ship"]()
 
-    effect = "continue at `reserve`, and repeat `charge` and `reserve`, which may not have been undone"
+    effect = "continue at `reserve`, and repeat `charge`, `reserve` and `ship`, which may not have been undone"
     check_needs_choice(cluster, services.fail(order), effect)
 
 
@@ -444,7 +503,7 @@ def test_inner_saga_that_has_succeeded_is_not_undone_by_the_outer_one(cluster: C
             outer(services.sync["release"])
             services.sync["ship"]()
 
-    effect = "continue at `charge`, and repeat `charge`, which may not have been undone"
+    effect = "continue at `charge`, and repeat `charge` and `ship`, which may not have been undone"
     check_needs_choice(cluster, services.fail(order), effect)
 
 

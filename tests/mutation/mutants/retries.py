@@ -55,6 +55,11 @@ def keep_ids_of_discarded_calls(patch: Patcher) -> None:
     _change_plan(patch, lambda _run, raised: replace(raised, repeated=raised.repeated + raised.discarded, discarded=()))
 
 
+def replace_uncompensated_failures(patch: Patcher) -> None:
+    """Give a new ID to a failed call in a saga, although no compensation has undone it."""
+    _change_plan(patch, lambda _run, raised: replace(raised, repeated=(), discarded=raised.discarded + raised.repeated))
+
+
 def keep_results_of_undone_calls(patch: Patcher) -> None:
     """Continue at the failed call of a saga, as if its compensations had undone nothing."""
 
