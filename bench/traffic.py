@@ -16,11 +16,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.cluster import BenchCluster
+from quorate.api.shards import GROUP_HEADER
 
 BEHIND_PROXIES = "127.0.0.2"
 """The `bind` address of a cluster whose advertised addresses belong to `counting_proxies`."""
 CLIENT = "client"
 UNKNOWN = "unknown"
+GROUP_CHECK = "group check"
+"""Stands for the source of the periodic request with which a leader checks that its group still serves its shard."""
 READ_BYTES = 1 << 16
 
 # See sock_diag(7), linux/inet_diag.h and `struct tcp_info` in linux/tcp.h.
@@ -80,15 +83,15 @@ def bytes_by_connection(ports: Collection[int]) -> Counter[int]:
 
 
 class Route(NamedTuple):
-    """The shards at the two ends of a connection. The source can also be CLIENT or UNKNOWN."""
+    """The shards at the two ends of a connection. The source can also be CLIENT, GROUP_CHECK or UNKNOWN."""
 
     source: str
     destination: str
 
     @property
     def crosses_shards(self) -> bool:
-        """Whether the connection links two shards. This is assumed if the source is unknown."""
-        return self.source not in (CLIENT, self.destination)
+        """Whether other traffic than a group check links two shards. This is assumed if the source is unknown."""
+        return self.source not in (CLIENT, GROUP_CHECK, self.destination)
 
 
 class CountingProxies:
@@ -130,8 +133,10 @@ class CountingProxies:
     async def _copy(self, route: Route, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError), closing(writer):
             while data := await reader.read(READ_BYTES):
+                # The checks share their connections with forwarded requests, so only the header tells them apart.
+                is_group_check = GROUP_HEADER.encode() in data
                 with self._lock:
-                    self._bytes[route] += len(data)
+                    self._bytes[route._replace(source=GROUP_CHECK) if is_group_check else route] += len(data)
                 writer.write(data)
                 await writer.drain()
 

@@ -17,7 +17,7 @@ from bench.http_client import JsonClient
 from bench.measurement import HostCapacity, Measurement
 from bench.paced_load import QUIET_S, SETTLE_S, GroupClient, Usage, UsageMeter, measure_idle, run_paced
 from bench.probes import monitor_host
-from bench.traffic import BEHIND_PROXIES, CountingProxies, counting_proxies
+from bench.traffic import BEHIND_PROXIES, GROUP_CHECK, CountingProxies, counting_proxies
 from quorate.api.shards import FORWARDED_HEADER
 
 SHARDS = ("office", "north", "south")
@@ -117,10 +117,11 @@ def shard_cpu(options: BenchOptions) -> Iterator[Measurement]:
 
 
 class Traffic(NamedTuple):
-    """The new connections and bytes between shards in an interval, and the bytes on all other routes."""
+    """The new connections and bytes between shards in an interval, and the bytes of group checks and of the rest."""
 
     connections: int
     cross_shard_bytes: int
+    group_check_bytes: int
     other_bytes: int
 
 
@@ -129,7 +130,8 @@ def take_traffic(proxies: CountingProxies) -> Traffic:
     connections, sizes = proxies.take_counts()
     crossing_bytes = sum(size for route, size in sizes.items() if route.crosses_shards)
     crossing_connections = sum(count for route, count in connections.items() if route.crosses_shards)
-    return Traffic(crossing_connections, crossing_bytes, sizes.total() - crossing_bytes)
+    check_bytes = sum(size for route, size in sizes.items() if route.source == GROUP_CHECK)
+    return Traffic(crossing_connections, crossing_bytes, check_bytes, sizes.total() - crossing_bytes - check_bytes)
 
 
 def run_local_work(client: quorate.Client, namespace: str) -> None:
@@ -177,6 +179,7 @@ def shard_traffic(options: BenchOptions) -> Iterator[Measurement]:
     for name, value, unit, target in (
         (f"traffic between shards in {duration_s} s of local work", local.cross_shard_bytes, "bytes", 0),
         ("  new connections between shards", local.connections, "", 0),
+        ("  periodic group checks, which are not included", local.group_check_bytes, "bytes", None),
         ("  traffic within shards and with the client", local.other_bytes, "bytes", None),
         ("  rounds of 19 tasks, a lock and a key in each shard", rounds, "", None),
         ("control: traffic per forwarded submission", control.cross_shard_bytes / CONTROL_REQUESTS, "bytes", None),
