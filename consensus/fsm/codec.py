@@ -114,7 +114,7 @@ def read_entry(data: bytes) -> DecodedEntry | None:
 
 
 def read_command(data: bytes) -> Command | None:
-    """Inspect a command without applying it. Return None if it is invalid."""
+    """Decode a command like `decode_command`, but return None if the data cannot be decoded."""
     try:
         return decode_command(data)
     except UndecodableError:

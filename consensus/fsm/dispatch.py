@@ -122,7 +122,8 @@ def _apply(store: Store, command: Command) -> Done:
     """Apply a command with its function from `APPLY`, or raise `Rejection`."""
     kind = type(command)
     if kind not in ROUTINE:
-        store.is_routine = False  # The leader then announces the commit of this entry at once.
+        # A follower may apply only the frequent commands late, so the leader announces this entry's commit at once.
+        store.is_routine = False
     if store.shard.records:  # This Raft group is a shard, which may create data only in the namespaces that it owns.
         check_owned(store, _namespaces_created_in(command))
     result = APPLY[kind](store, command)

@@ -89,7 +89,7 @@ class Housekeeper:
         """
         monotonic_ms: int | None = None
         scheduling_ms: int | None = None
-        for job, queue in compress(self._jobs, self._queues):
+        for job, queue in compress(self._jobs, self._queues):  # This skips the jobs whose queues are empty.
             due_ms = (job.idle_due or job.due)(self._store, queue[0])
             if due_ms is None:
                 continue

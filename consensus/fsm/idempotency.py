@@ -47,8 +47,8 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
     """Apply a command, or return the recorded result if its idempotency key was already used.
 
     `wrapper` has the key and the encoded command. Only recent keys are in the replicated state. The proposer has
-    searched the history for older ones, so the command is rejected if that search is outdated. A successful result is
-    recorded under the key.
+    searched its history for older ones at the log index `wrapper.lookup_index`. The command is rejected if that search
+    was too early to be complete. A successful result is recorded under the key.
     """
     command = decode_command(wrapper.command)
     name = name_command(wrapper.key)
@@ -114,20 +114,20 @@ def find_key_use(store: Store, namespace: str, key: str) -> KeyUse | None:
 
     A task stores the key of the request that created it. This function finds the keys that no task stores:
 
-    - The key of an update with start that has not been answered yet.
-    - The key of a recent submission that received an existing task with the same unique key.
+    - The key of an unanswered update that was sent as a signal with start.
+    - The key of a recent submission that received an existing task with the same unique key. It is an archived record.
     """
     pending = updates.find_pending_start(store, namespace, key)
-    # Every submission has a key, so the expensive name is built only if there are records to search.
+    # This runs for every submission, so the expensive `name_submission` is skipped if no archived record is recent.
     if pending is not None or not store.history.recent_names:
         return pending
     return read_key_use(archive.find_recent(store, name_submission(namespace, key)))
 
 
 def _put_key(store: Store, name: str, namespace: str, record: KeyRecord) -> None:
-    """Record a key under `name` in the history, unless a recent record already has that name.
+    """Record a key under `name` in the history, unless the replicated state still has a record with that name.
 
-    The record belongs to no task. Otherwise, purging the task would delete the key, and a repeated request would be
+    The record belongs to no task. If it did, purging that task would delete the key, and a repeated request would be
     applied again, possibly to a later run.
     """
     if archive.find_recent(store, name) is None:

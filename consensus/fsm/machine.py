@@ -65,7 +65,7 @@ class StateMachine:
 
     def __init__(self, store: Store | None = None) -> None:  # noqa: PLR0915 - one statement for each query
         store = self._store = store or Store()
-        store.rehash()
+        store.rehash()  # Bring the hash of the state up to date.
         self._dedup = ProposalDedup(store)
         self._housekeeper = Housekeeper(store)
         self._snapshot: IncrementalSnapshot | None = None
@@ -135,7 +135,7 @@ class StateMachine:
         self.peer_eligibility = partial(peer_eligibility, store, router)
         self.blocking_reason = partial(cluster_blocking_reason, store, router)
         self.count_by_blocking_reason = partial(count_by_blocking_reason, store, self.blocking_reason)
-        self._publish()
+        self._publish()  # Copy the store's counters, such as `index` and `term`, into attributes.
 
     def apply(self, index: int, term: int, entry: bytes) -> ApplyResult:
         """Apply the log entry at `index`.
@@ -185,7 +185,11 @@ class StateMachine:
         return store.output
 
     def _advance_time(self, batch: DecodedEntry) -> None:
-        """Set the state's clocks from a log entry. They go back only if the leader has adjusted them."""
+        """Advance the state's clocks to the times in a log entry.
+
+        The entry's `adjustments` are the leader's corrections for downtime and for wall clocks that were set back. Only
+        these corrections can move a clock back.
+        """
         now = self._store.now
         if batch.adjustments != now.adjustments:
             self._adjust_clocks(batch.adjustments, batch.stamp)
@@ -195,7 +199,11 @@ class StateMachine:
             now.clients_renewed = now.elapsed
 
     def _apply_ops(self, ops: Iterable[Op], commands: Iterable[Command]) -> None:
-        """Apply each operation once, and report its result unless its proposer has already received that."""
+        """Apply each operation once, and report its result unless its proposer has already received it.
+
+        `commands` has the decoded command of each operation. At the end, `_dedup.flush` stores the results, so that an
+        operation that reaches the log again is not applied twice.
+        """
         store = self._store
         for op, command in zip(ops, commands, strict=True):
             if store.next_runs:
@@ -248,8 +256,8 @@ class StateMachine:
         self._store.timers.expect(0)
         now.adjustments = msgspec.structs.replace(new, downtime_ms=max(old.downtime_ms, new.downtime_ms))
         if old.setback_ms and not new.setback_ms and stamp < now.stamp:
-            # The clocks have stayed behind for so long that the leader ends the setback and moves the timestamps back
-            # by the same amount. The scheduling time does not change, so the schedules stay as they are.
+            # The clocks have stayed behind for so long that the leader ends the setback, and moves the timestamps back
+            # by the amount of that setback. The scheduling time does not change, so the schedules stay as they are.
             now.stamp = stamp
         elif new.setback_ms != old.setback_ms:  # The scheduling time has jumped.
             reset_next_occurrences(self._store)
@@ -286,7 +294,8 @@ class StateMachine:
         store = self._store
         unfinished = len(self.tasks) + len(store.staging.tasks.records)
         records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.workflows.updates.records))
-        # Both sizes include the tombstones and the copies of archives, so their sum would count those twice.
+        # `live_bytes` is the data of tasks, workflows, locks and barriers. `recent_bytes` is what the replicated state
+        # still holds of finished tasks. The two overlap, for example in the tombstones, so only the larger one counts.
         payload = max(store.live_bytes, store.history.recent_bytes)
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 
@@ -296,7 +305,7 @@ class StateMachine:
         return self._store.state_hash
 
     def history_floor(self, age: int = 0) -> RetentionFloor:
-        """Return the floor of the history, which tells the expired rows from the retained ones.
+        """Return the ages and sequence numbers at or below which the rows of the history have expired.
 
         The state's own age advances only with log entries. A caller can pass the cluster's current `age`, so that rows
         also expire in an idle cluster. Downtime that a clock correction has disproved (`revoked_ms`) does not count.
@@ -328,6 +337,7 @@ class StateMachine:
         by_seq = store.by_seq
 
         def eligible_keys(keys: SortedInts) -> Iterable[int] | None:
+            """Filter the sort keys of one scheduling class, or return None if the peer may claim none of its tasks."""
             # These tasks share their queue, handler and requirements, so the first one stands for all.
             is_blocked = class_blocking_reason(store, by_seq[seq_in(keys.head[0])], session)
             return None if is_blocked else self.router.runnable_keys(session, keys)
@@ -402,8 +412,9 @@ class StateMachine:
         return len(self._store.graph.dependents.get(task, ()))
 
     def results_for(self, task: Task) -> dict[TaskId, bytes]:
-        """Return the JSON results of the task's successful dependencies."""
-        # A replay must not see the result of a dependency that has succeeded only after the workflow started.
+        """Return the JSON results of the task's successful dependencies (`task.after`)."""
+        # For a workflow, omit the dependencies that had no result when it started, even if they have succeeded since.
+        # Every replay must see the same results as the first attempt.
         omitted = self.workflows.failed_dependencies(task.id) if task.after else ()
         tombstones = [self.tombstones.get(dependency) for dependency in task.after if dependency not in omitted]
         return {

@@ -43,6 +43,7 @@ def start_recovered_cluster(store: Store, entry: RecoveryEntry) -> None:
     floor = token_floor(max(entry.wall_ms, wall_ms_of(now.stamp)))
     now.fence = _jump(now.fence, floor)
     now.version = _jump(now.version, floor)
+    # Client sessions that were opened before this index belong to the old cluster, and cannot be renewed.
     now.recovered_index = now.index
     _raise_published_versions(store)
 

@@ -111,6 +111,7 @@ class StoreLoader:
 
     def __init__(self) -> None:
         self.store = Store()
+        # These two indexes postpone ordering the queues and admitting throttled tasks until all records are known.
         self.store.ready.begin_loading()
         self.store.throttle_index.begin_loading()
         self._header: StateHeader | None = None

@@ -73,7 +73,8 @@ def prepare_arguments(
     # not "main") are exempt, because neither is meant to be a workflow.
     if context.assignment.needs_replay and not handler.is_workflow and not context.origin and context.phase == "main":
         problem = f"{handler.name} started as a workflow, but is now a plain task; restore @quorate.workflow"
-        return _make_error("UnknownHandler", problem)  # The workflow diverges, as if its code were missing.
+        # When a workflow that has run before reports this error type, the cluster stalls it instead of failing it.
+        return _make_error("UnknownHandler", problem)
     attempt = context.assignment
     values = values or context.open_values()
     try:
@@ -115,8 +116,9 @@ def restore_value(
 ) -> tuple[Any, bool]:
     """Convert JSON data that validators have accepted before, so that they cannot reject it now.
 
-    With `is_exact`, the changes that validators make are undone too. The digests of the values that pass through
-    validators are added to `validated`. `subject` names the data in an error message.
+    The validators still run, but their objections are ignored. With `is_exact`, their changes are undone too.
+    `validated` collects hashes of the accepted values, so that a workflow can later pass those values on or return them
+    without a new validation. `subject` names the data in an error message.
 
     Returns:
         The value, and whether a field that the data lacks has received its default.
@@ -218,7 +220,8 @@ def _decode_results(attempt: Attempt, values: ValueStore, find_handler: HandlerF
     typed: dict[str, Any] = {}
     for task, (name, version) in attempt.producers.items():
         if task in attempt.results and (producer := find_handler(name, version)) is not None:
-            # Another version of the producer's code may have returned the result.
+            # The result may not fit the annotation, because other code of the dependency's handler may have returned
+            # it. Such a result is left out, so that it is used in its stored JSON form.
             with contextlib.suppress(ConversionError):
                 typed[task] = producer.converter.decode_result(values.load(attempt.results[task]))
     return typed
@@ -253,10 +256,10 @@ class _References:
         left_bytes = REPEATED_MAX_BYTES + sum([2 * value_size(each) - len(each) for each in results])
 
         def convert(reference: ResultReference, data: Any) -> Any:
-            """Return what replaces one reference, and subtract the size of its stored form, `data`, from the budget.
+            """Return what replaces one reference, and subtract the size of `data` from `left_bytes`.
 
-            If this worker knows the typed value behind the reference, return that value as `encode` represents it.
-            Otherwise, or if `encode` cannot represent it, return `data`.
+            `data` is the stored form of the referenced result. If this worker knows the result's type, return the typed
+            value as `encode` represents it. Otherwise, or if `encode` cannot represent it, return `data`.
             """
             nonlocal left_bytes
             # Large `bytes` are kept raw in `data["value"]`, so they can be measured without encoding them.

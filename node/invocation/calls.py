@@ -130,7 +130,11 @@ class _Call:
         return Succeeded(self.result, context.staged, context.elapsed_ms, context.effects)
 
     def conclude_after(self, exception: BaseException) -> AttemptOutcome:
-        """Return the outcome of an attempt whose handler or middleware has raised. An earlier `failure` wins."""
+        """Return the outcome of an attempt whose handler or middleware has raised `exception`.
+
+        If the arguments or the result have already failed the attempt, that `failure` remains the outcome, because
+        middleware must not change it.
+        """
         if self.failure is None:
             return _outcome_from_exception(exception, self.context)
         self.context.staging_pid = None  # No more effects can be staged.
@@ -175,7 +179,7 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
     call = _Call(handler, context)
     try:
         if (postponed := call.prepare()) is not None:
-            return postponed
+            return postponed  # The task is held or goes back to the queue, so neither middleware nor handler runs.
         with contextlib.ExitStack() as stack:
             enter_scopes(stack, context)
             for middleware in context.hooks.attempt_middleware:
@@ -204,12 +208,16 @@ def invoke_handler(handler: Handler, context: Context, run: CoroutineRunner | No
 
 
 async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOutcome:
-    """Run an `async def` handler in the current asyncio task, which a request to stop cancels."""
+    """Run an `async def` handler in the current asyncio task, which a request to stop cancels.
+
+    User code may cancel that task too, for example when another handler cancels `asyncio.all_tasks()`. The attempt is
+    then returned, if possible, to run alone in a worker.
+    """
     token = set_current(context)
     call = _Call(handler, context)
     try:
         if (postponed := call.prepare()) is not None:
-            return postponed
+            return postponed  # The arguments are not usable now, so the task is held or goes back to the queue.
         await await_until_stopped(_call_async(call), context)
         return call.conclude()
     except GeneratorExit:
@@ -218,7 +226,7 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
     except BaseException as exception:  # noqa: BLE001
         if _is_foreign_cancellation(exception, context):
             can_requeue = bool(context.fence)  # An offline attempt has no fencing token.
-            # With a group size of 1, the attempt runs alone, so only its own code can have cancelled it.
+            # `group_size` limits the attempts in the worker. If it is 1, the attempt has cancelled itself.
             if can_requeue and context.assignment.group_size != 1:
                 return Returned("another handler cancelled the attempt's asyncio task", group_size=1)
         return call.conclude_after(exception)
@@ -243,7 +251,10 @@ async def capture_variables(awaitable: Awaitable[object]) -> contextvars.Context
 
 
 def _is_foreign_cancellation(exception: BaseException, context: Context) -> bool:
-    """Return whether user code cancelled this task, as code that cancels `asyncio.all_tasks()` does."""
+    """Return whether the application, rather than Quorate, has cancelled the attempt's asyncio task.
+
+    That happens, for example, when a handler cancels everything in `asyncio.all_tasks()`.
+    """
     if not isinstance(exception, asyncio.CancelledError) or context.find_stop_reason():
         return False
     task = asyncio.current_task()
@@ -326,7 +337,7 @@ async def await_until_stopped(awaitable: Awaitable[Any], context: Context) -> An
     task = asyncio.current_task()
 
     def cancel() -> None:
-        """Cancel the asyncio task, unless the wait has ended (`task` is None) or the handler is already interrupted."""
+        """Cancel the asyncio task, unless `awaitable` has ended (`task` is None) or the handler was interrupted."""
         with context.notifier.lock:
             # A second exception would disturb the handler's cleanup.
             if task is not None and not context.notifier.is_interrupted:
@@ -414,7 +425,7 @@ def _create_exception(error: TaskError) -> Exception:
 
 
 def log_failure(context: Context, error: TaskError, exception: BaseException | None = None) -> None:
-    """Log a failed attempt. If no exception caused the failure, log one that has the error's type and message."""
+    """Log a failed attempt and report it to Sentry, if imported. A missing `exception` is created from `error`."""
     if context.is_dry_run:
         return  # The attempt only checks new code, and no real task has failed.
     if exception is None:

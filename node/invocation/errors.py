@@ -62,7 +62,7 @@ def pass_on_error(exception: BaseException) -> TaskError:
     has recorded, even if this worker cannot import those classes. Only the traceback is the one from here.
     """
     error = to_task_error(exception)
-    if find_origin(exception) is None:
+    if find_origin(exception) is None:  # The exception does not come from another task.
         return error
     described = _describe_original(exception, MESSAGE_MAX, ATTRIBUTES_MAX_BYTES)
     return replace(error, **asdict(replace(described, traceback=error.traceback)))
@@ -104,6 +104,7 @@ def _describe(exception: BaseException, message_chars: int, attributes_bytes: in
     """
     # Of a very deep hierarchy, the most general classes are kept, so that `except` with a base class still matches.
     classes = [cls for cls in type(exception).__mro__ if issubclass(cls, BaseException)][-CLASSES_MAX:]
+    # `may_match` excludes the classes that are unsafe to raise again, such as `StopIteration`, which would end a loop.
     importable = [cls for cls in classes if may_match(cls) and is_importable(cls)]
     try:
         attributes, omitted = encode_attributes(exception, attributes_bytes)

@@ -86,7 +86,8 @@ def call_interruptibly(
 async def await_interruptibly(context: Context, awaitable: Awaitable[T]) -> T:  # noqa: ARG001 - as above
     """Await the application's code. This frame marks where the code of `context` begins in a thread's stack.
 
-    As in `call_interruptibly`, `_find_stack` reads `context` from the frame, and a late `Interrupted` is raised here.
+    `context` looks unused, but `_find_stack` reads it from the frame. If another thread sends `Interrupted` just as the
+    application's code ends, the exception is raised here and not later in the worker's code.
     """
     try:
         return await awaitable
@@ -126,6 +127,7 @@ def timeout_error(attempt: Attempt, stack: str) -> TaskError:
 @contextlib.contextmanager
 def _without_collection() -> Iterator[None]:
     """Pause the garbage collector, which runs arbitrary code and can deadlock `sys._current_frames` in Python 3.11."""
+    # The collector is global, so the lock keeps one thread from enabling it while another is still in this block.
     with _frames_lock:
         was_enabled = gc.isenabled()
         gc.disable()
@@ -166,7 +168,10 @@ def _find_stack(frame: FrameType | None, *, in_child_task: bool = False) -> tupl
 
 
 def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameType]:
-    """Return the frames of the child task of an attempt or step that the event loop is running, if there is one."""
+    """Return the frames of the child task that the event loop's thread is running now, outermost first.
+
+    Leading forwarders are omitted. The list is empty unless the attempt or step of `context` has started that task.
+    """
     with _without_collection():
         top = sys._current_frames().get(loop_thread or 0)
     owner, frames = _find_stack(top, in_child_task=True)
@@ -282,9 +287,11 @@ class Interruption:
                 self._send_to_thread(thread, frames)
 
     def _send_to_thread(self, thread: int, frames: Sequence[FrameType]) -> None:
-        """Raise `Interrupted` in another thread, unless the thread has left `frames` or is already interrupted.
+        """Raise `Interrupted` in another thread, unless the handler is already interrupted.
 
-        If the thread is waiting for a subprocess, that process is terminated, so that the exception can arrive.
+        `frames` is the thread's stack as the caller saw it. Nothing is raised if its last frame is no longer the
+        thread's innermost one. If the thread is waiting for a subprocess, that process is terminated, so that the
+        exception can arrive.
         """
         notifier = self._context.notifier
         with notifier.lock:
@@ -318,11 +325,14 @@ class Interruption:
             raise Interrupted(self._context.cancelled.reason)
 
     def _claim(self, frame: FrameType | None) -> bool:
-        """Announce an interruption if `frame` allows one, and return whether the caller is the first to raise it."""
+        """Return whether the caller must raise `Interrupted` at `frame`, and if so, mark the handler as interrupted.
+
+        The frame must be in this handler's unprotected code, and the handler must not have been interrupted yet.
+        """
         owner, frames = _find_stack(frame)
         if owner is not self._context or not _is_interruptible(frames):
             return False
-        self._announce()
+        self._announce()  # For an attempt or a step, this tells the peer that an interruption is coming.
         with owner.notifier.lock:
             was_interrupted = owner.notifier.is_interrupted
             owner.notifier.is_interrupted = True
@@ -331,11 +341,11 @@ class Interruption:
     def raise_on_return(self) -> None:
         """Raise `Interrupted` when the calling thread returns from Quorate's code to the handler.
 
-        `try_from_outside` can examine the thread only while the thread has released the GIL. If a handler releases it
-        only inside Quorate's code, for example in a loop of requests to the peer, every try finds protected code.
+        This covers a handler that releases the GIL only inside Quorate's code, for example in a loop of requests to the
+        peer. Another thread (`try_from_outside`) can examine it only at those times, and always finds protected code.
 
-        This method uses the thread's profile function, so it does nothing under a profiler, or under gevent, whose
-        greenlets share a thread.
+        This method installs a profile function in the thread. It therefore does nothing under a profiler, or under
+        gevent, whose greenlets share a thread. It also does nothing if the handler has already been interrupted.
         """
         if not self._context.notifier.is_interrupted and self._greenlet is None and sys.getprofile() is None:
             sys.setprofile(self._on_profile_event)
@@ -348,14 +358,15 @@ class Interruption:
         """
         if event != "return" or not _is_protected(frame):
             return
+        # `owner` is the context of the attempt or step that the thread runs, and `frames` is its handler's stack.
         owner, frames = _find_stack(frame.f_back)
         has_left_handler = owner is None or not frames
         if not has_left_handler and not _is_interruptible(frames):
             return  # The thread is still inside protected code, so wait for a later return.
         sys.setprofile(None)
-        # After `__enter__`, the exception would skip the matching `__exit__`. A finalizer would ignore it.
+        # After `__enter__`, the exception would skip the matching `__exit__`. After `__del__`, Python would ignore it.
         if frame.f_code.co_name in ("__enter__", "__aenter__", "__del__"):
-            return  # A later try has to interrupt the handler.
+            return  # The interruption is left to a later `raise_on_return` or `try_from_outside`.
         self.raise_in(frame.f_back)  # This does nothing if the thread has left the handler.
 
 

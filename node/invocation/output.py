@@ -142,8 +142,8 @@ class LineBuffer:
     def write(self, context: Context, text: str) -> None:
         """Pass on the lines that `text` completes, and keep the rest. This may also interrupt the handler.
 
-        The interruption comes from `RETURN_HOOKS`. If the handler is due to be interrupted, they make it receive
-        `Interrupted` when this call returns to its code.
+        An unfinished line is passed on too once it reaches `LINE_MAX_CHARS`. If the handler is due to be interrupted,
+        the `RETURN_HOOKS` make it receive `Interrupted` when this call returns to its code.
         """
         # A background thread, such as that of a connection pool, keeps this attempt's context but may work for another
         # namespace. Its text must stay out of the attempt's log, and is therefore buffered under a separate key.
@@ -164,11 +164,11 @@ class LineBuffer:
     def finish_line(self, context: Context) -> None:
         """Pass on the text that an attempt has written after its last newline.
 
-        Text stays out of the attempt's log if its thread or asyncio task may have been working for another namespace.
+        All text goes to `_on_line`. `_emit` also copies it to the attempt's log, which only text with True in its key
+        may enter. Other text may come from a background thread that was working for another namespace.
         """
         if not self.unfinished:
             return
-        # The flag in the key says whether the text may appear in the attempt's log.
         if rest := self.unfinished.pop((context, True), ""):
             self._emit(context, rest)
         if rest := self.unfinished.pop((context, False), ""):
@@ -260,7 +260,10 @@ def copy_printed_lines() -> None:
 
 
 def capture_printed_lines(formatter: logging.Formatter) -> None:
-    """Replace the standard streams of a worker process, except one that the application has replaced itself."""
+    """Replace a worker process's `stdout` and `stderr` with streams that attribute each printed line to its task.
+
+    A stream that the application has already replaced is left in place.
+    """
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         original = getattr(sys, f"__{name}__")  # For example, `sys.__stdout__`.

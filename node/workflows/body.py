@@ -143,7 +143,8 @@ class ChildHandle(_HandleInBody):
     def done(self) -> bool:
         """Return whether the call has ended."""
         if self._call.has_fired:
-            self._workflow.replay.calls.observe(self._call)  # A retry must know that the code may depend on this end.
+            # Note that the body has seen the call end. A manual retry keeps a failure from which the body has gone on.
+            self._workflow.replay.calls.observe(self._call)
         else:
             self._workflow.count_poll(self.id)  # This detects `while not handle.done(): pass`.
         return self._call.has_fired
@@ -235,7 +236,10 @@ class AsyncChildHandle(_HandleInBody):
         return self._handle.cancel(reason)
 
     def add_done_callback(self, _callback: object) -> NoReturn:
-        """Reject `asyncio.wait`. It would call `done` without `await`, and take the coroutine for a true value."""
+        """Raise `TypeError` to reject `asyncio.wait`, which calls this method on each object that it waits for.
+
+        `asyncio.wait` calls `done` without `await`. Here that returns a coroutine, so the child would seem finished.
+        """
         raise TypeError(
             "asyncio.wait does not accept the handles of `await f.asubmit(...)`; "
             "use `f.submit(...)`, which does not block in a workflow"
@@ -355,9 +359,9 @@ class Body:
                 "use `f.submit(...)` and `quorate.gather` to run tasks in parallel"
             )
         if self.has_ended:
-            raise asyncio.CancelledError  # This is a background task that the function has left behind.
+            raise asyncio.CancelledError  # The caller is a branch that has outlived the workflow's function.
         if self.execution.outcome is not None:  # The function is unwinding, and its cleanup must record nothing.
-            self.execution.unwind(self.execution.outcome)
+            self.execution.unwind(self.execution.outcome)  # This raises `Unwind` again.
 
     def require_sync(self, operation: str, advice: str) -> None:
         """Like `check_active`, but also reject a blocking operation in an async body."""
@@ -429,9 +433,13 @@ class Body:
             self.is_in_body = was_in_body
 
     def diverge(self, error: DivergenceError) -> NoReturn:
-        """Unwind the function, and hold the workflow because its code does not match its journal."""
+        """Unwind the function and stall the workflow, because the body does not match its journal.
+
+        The cluster tries the workflow again for a while, and then holds it. A deadlock is held at once.
+        """
         # Unchanged code can diverge too. A branch may be stuck at a global `asyncio.Lock` that was free in an earlier
-        # attempt, and so omit its recorded calls. The operator is then told about that wait, which is the real cause.
+        # attempt, and so omit its recorded calls. That deadlock is the real cause, so it is reported instead. With
+        # `is_idle=False`, only a wait for a lock, event or queue that the body has not created counts as a deadlock.
         if self.loop is not None:
             wait_for_global_object = self.loop.describe_deadlock(is_idle=False)
             if wait_for_global_object:
@@ -439,9 +447,10 @@ class Body:
         self.execution.unwind(stall("diverged", f"{error}{describe_changing_call(self.handler.function)}"))
 
     def check_error(self, error: BaseException) -> None:
-        """Hold the workflow if asyncio has raised an error because of an object of another event loop.
+        """Hold the workflow if asyncio has raised `error` because the body awaited an object of another event loop.
 
-        The error depends on the process and not on the journal, so it must cause no failure and no compensation.
+        The error depends on the process and not on the journal, so it must cause no failure and no compensation. The
+        wait is reported as a deadlock instead. Only an async body has a `loop`.
         """
         if self.loop is not None and (deadlock := describe_rejected_wait(error)):
             self._hold_deadlocked(deadlock)
@@ -457,6 +466,7 @@ class Body:
         # A lookup or signal fails only by a rejection, so the body gets the error that a client would get.
         if call.record.kind in ("find", "send"):
             return restore_rejection(call, error)
+        # A new release may word the error differently, but a replay must see the text that the body first saw.
         fields = self._keep_first_wording(call, error).to_fields()
         if not self.handler.name.startswith("builtin."):  # A ready-made workflow treats all errors alike.
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
@@ -490,10 +500,11 @@ class Body:
     def block(self, *triggers: Trigger, is_shielded: bool = False) -> None:
         """Advance the replay until one of the triggers has fired.
 
-        Unless the wait is shielded, the workflow's cancellation interrupts it. That happens only once in a function.
+        Raise the workflow's cancellation instead, unless `is_shielded` is set or the body has already received it.
         """
         self.check_active()
-        # A blocking wait registers no callback, so `find_awaited_children` must be told which children can end it.
+        # If the workflow is suspended here, the replay must know which children it waits for. Unlike an `await`, a
+        # blocking wait adds no callback to a child, so the triggers are registered explicitly.
         self.replay.calls.watch(triggers)
         try:
             while not any(trigger.has_fired for trigger in triggers):
@@ -512,10 +523,10 @@ class Body:
             raise Cancelled if self.loop is None else asyncio.CancelledError
 
     def restart(self, arguments: bytes) -> NoReturn:
-        """Raise `RestartRequested`, or raise the cancellation instead if one has been pending since an earlier run.
+        """Raise `RestartRequested`, or raise the cancellation instead if one was pending before this journal began.
 
         A restart carries a pending cancellation over to the new journal, where the function receives it only at a wait.
-        A function that always restarts without waiting could therefore never be cancelled.
+        Without this check, a function that always restarts without waiting could never be cancelled.
         """
         cancellation = self.replay.early_cancellation
         has_read_signals = bool(self.replay.messages.read_counts)
@@ -563,6 +574,7 @@ class Body:
         timer: Call | None = None
 
         def wait(trigger: Trigger) -> None:
+            """Block until `trigger` fires, or raise `TimeoutError` once the workflow's clock has reached `due_ms`."""
             nonlocal timer
             if due_ms is None:  # There is no time limit.
                 self.block(trigger)
@@ -584,8 +596,9 @@ class Body:
     def _start_timer(self, due_ms: int) -> Call:
         """Request a timer. It belongs to the open sagas, so a retry that runs one of them again discards it."""
         self.check_active()
-        self.check_awaited()
-        # If the timer is a reaction to an exception that later fails the workflow, a retry needs to know that.
+        self.check_awaited()  # This raises `TypeError` if the body has discarded an earlier call without `await`.
+        # If the body is handling an exception that later fails the workflow, a manual retry must be able to tell that
+        # the timer was only a reaction to that exception.
         self._note_handled_error()
         timer = self.replay.calls.start_timer(due_ms, find_source_line())
         for saga in SAGAS.get():
@@ -613,7 +626,7 @@ class Body:
         `step` is the handler of an inline step, or None for a task. `compensates` marks the compensation of a saga.
         """
         self.check_active()
-        self.check_awaited()
+        self.check_awaited()  # This raises if the body has discarded an earlier call without `await`.
         kind: CallKind = "detached" if is_detached else "task"
         if step is not None:
             kind = "step"
@@ -626,6 +639,7 @@ class Body:
             raise TypeError(f"step {step.name} cannot receive a handle; pass the result instead")
         line = find_source_line()
         converter = find_converter(request)
+        # A manual retry must know whether the call only reacts to an exception, as in an `except` block.
         handles_error = self._note_handled_error()
         normalized = normalize_request(request)
         args = normalized.get("args") or {}
@@ -642,9 +656,11 @@ class Body:
             payload = StepPayload(step, encode_json(args), isolate_variables(), closure)
 
         def start() -> ChildHandle | ExternalHandle:
+            """Request the call that was prepared above, and return the handle that the body receives for it."""
             call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
             call.payload = payload
             call.dependencies = dependencies
+            # `is_read` says that the code has asked for the outcome. For a compensation, that is so from the start.
             call.is_read = compensates  # The saga reads the outcome.
             call.handles_error = handles_error
             if kind == "detached":
@@ -684,7 +700,8 @@ class Body:
             call = self.replay.calls.request(kind, name, arguments, line, compensates=compensates)
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
-        # The origin identifies the requesting branch, which decides whether the call must wait for a cancelled step.
+        # `origin` identifies the requesting branch. If that branch may be reacting to the cancellation of a step, for
+        # example with a rollback, the call does not start until the step has stopped.
         call.origin = None if self.branch is None else self.branch.origin
         for saga in SAGAS.get():
             saga.block.add(call)  # A retry that runs the saga again discards these calls.
@@ -712,7 +729,9 @@ class Body:
         """Return the `Raised` entry for a function that has failed, which says what a retry does with each call.
 
         `exception` is None if the workflow was cancelled, or if it fails without an exception, for example because its
-        result is too large. The steps and timers that the journal does not have yet are removed from the write buffer.
+        result is too large. The entry also stores the state of the body's random generators (their *marks*).
+
+        As a side effect, `Replay.describe_failure` removes unrecorded steps and timers from the write buffer.
         """
         chain = [] if exception is None else list(_walk_errors(exception, set()))
         # `causes` are the calls whose errors have led to the exception. `handled_at` has the request counts at which
@@ -720,9 +739,9 @@ class Body:
         causes = [cause for error in chain for cause in _find_causes(error, self.replay.timers.last_expired)]
         handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
         raised = self.replay.describe_failure(set(causes), handled_at, self._read_random_marks())
-        # Parallel calls may have failed too, although only the first error has reached the function. They are among the
-        # calls that a retry repeats, of which `list_failed` keeps those with an error. If no call has caused the
-        # exception, the failure is the body's own, and no call is blamed for it.
+        # `failed_calls` names the calls to blame, and is empty if no call has caused the exception. Besides the causes,
+        # it has parallel calls whose errors never reached the function. `list_failed` finds these among the calls that
+        # a retry repeats.
         failed = [*causes, *raised.repeated] if causes else []
         return msgspec.structs.replace(raised, failed_calls=self.replay.calls.list_failed(failed))
 
@@ -732,7 +751,7 @@ class Body:
     def call(self, handler: Handler, request: Mapping[str, Any], *, is_step: bool) -> Any:
         """Call a task or step. Return its result or, if both it and the body are async, a coroutine."""
         start = self.prepare(request, handler if is_step else None)
-        # The body is synchronous, so a running event loop is one that its own code has started.
+        # A synchronous body has no `self.loop`, so a running event loop is one that its own code has started.
         if self.loop is None and asyncio._get_running_loop() and handler.is_async:
             raise TypeError(
                 f"the workflow {self.handler.name} cannot call {handler.name} inside `asyncio.run`; "
@@ -807,7 +826,10 @@ class Body:
     # --- Other workflows ---
 
     def open_handle(self, task: str, handler: str = "") -> ExternalHandle:
-        """Return a handle for a task ID or an `AddressText`."""
+        """Return a handle with which the body can look up or signal another workflow.
+
+        `task` is its task ID, or its address as an `AddressText`. Unless `handler` is "", it must have that handler.
+        """
         if type(task) not in (str, AddressText):
             raise TypeError(f"task: got {task!r:.80}, expected a task ID")
         check_selector(task)  # This rejects a plain string with `=`, which a peer would take for an address.
@@ -896,8 +918,9 @@ class Body:
     def _has_unread(self, signal: SignalDefinition) -> bool:
         """Return whether a signal has an unread value, without converting it. This may block to load the backlog.
 
-        Every read of a signal and every wait for one passes through here, so this also notes two facts for the status
-        of the workflow: that the name belongs to an update, and that the workflow has not declared it.
+        Every read of a signal and every wait for one passes through here, so this also updates the workflow's status.
+        If `signal` is an update, the status describes a wait for it as such. If the workflow has not declared `signal`,
+        the status lists its name as undeclared.
         """
         self.check_active()
         if signal._is_update:
@@ -921,7 +944,10 @@ class Body:
             return self.values.find_signal(signal, self.execution.load_backlog)
 
     def get_signal(self, signal: SignalDefinition, timeout: Duration | None) -> Any:
-        """Block until a signal has a valid value, and read it. Raise `TimeoutError` if the timeout ends first."""
+        """Block until a signal arrives, and read its value. Raise `TimeoutError` if the timeout ends first.
+
+        Values that do not convert to the signal's type are skipped. `found` is a list, because None is a valid value.
+        """
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
             while not (found := self._find_signal(signal)):
@@ -944,8 +970,9 @@ class Body:
         self.check_active()
         recorded = self.replay.messages.find_recorded_reply(position)
         was_accepted = recorded is not None and recorded.rejection is None
-        # A validator must not reject in a replay the reply that the caller has already received. With
-        # `is_exact=False`, its objections are ignored, but it may still change the value.
+        # In a replay, a validator must not reject a reply that the sender has already received. With `is_exact=False`,
+        # it can still change the value. `trusts_records` accepts objects, such as models, that were validated when they
+        # were created.
         with restoring(is_exact=False) if was_accepted else contextlib.nullcontext():
             data = converter.encode_result(value, trusts_records=True)
         with self.outside_body():
@@ -989,7 +1016,11 @@ class Body:
         return results
 
     def as_completed(self, items: Iterable[Any], timeout: Duration | None) -> Iterator[Any]:
-        """Yield each handle when it has ended and each signal when it has a value, in journal order."""
+        """Yield each handle when it has ended and each signal when it has a value, in journal order.
+
+        `race.take` returns the next such item, or None if there is none yet. The body then waits for the race to
+        change. All these waits share one `timeout`.
+        """
         self.require_sync("iterating over `quorate.as_completed`", "`async for`")
         items = list(dict.fromkeys(items))
         race = self._start_race(items)
@@ -1001,9 +1032,12 @@ class Body:
                 yield item
 
     async def as_completed_async(self, items: Iterable[Any], timeout: Duration | None) -> AsyncIterator[Any]:  # noqa: ASYNC109
-        """Like `as_completed`, but also yield futures, and the branch of each coroutine."""
+        """Yield each distinct item when it has completed, as `as_completed` does in a synchronous body.
+
+        An item can also be a future or a coroutine. A coroutine runs as a new branch, which is yielded in its place.
+        """
         self.check_active()
-        self.check_awaited()
+        self.check_awaited()  # This raises if the body has omitted the `await` of an earlier call.
         deadline = None if timeout is None else self.replay.timers.now_ms / 1000 + _to_seconds(timeout)
         items = [asyncio.create_task(item) if asyncio.iscoroutine(item) else item for item in dict.fromkeys(items)]
         race = self._start_race(items)
@@ -1020,7 +1054,7 @@ class Body:
 
         In an async body, the caller has already wrapped each coroutine in an asyncio task.
         """
-        race = Race(self.replay, self._has_unread, self._find_signal)
+        race = Race(self.replay, has_unread=self._has_unread, has_value=self._find_signal)
         for item in items:
             if isinstance(item, ChildHandle):
                 race.add_call(item, item._call)
@@ -1044,11 +1078,12 @@ class Body:
         """Open a saga, which collects the calls and branches that the current branch and its descendants start."""
         self.check_active()
         block = self.replay.sagas.enter(self.replay.calls.request_count)
-        # `sagas.enter` may have changed the seed, so that a saga that a manual retry runs again gets new random values.
+        # A saga that a manual retry runs again gets new random values. `sagas.enter` may therefore have changed the
+        # workflow's random seed, which the generators behind `Context.random` and `Context.uuid` must adopt.
         for generator in self._streams.values():
             generator.follow_seed()
-        # A mark is how far a generator has advanced. `plan_rewind` compares these marks with those at the failure, to
-        # tell whether the code has drawn random values since the saga began.
+        # Note how far each generator has advanced. If the workflow fails, `plan_rewind` uses these marks to tell
+        # whether the body has drawn random values since the saga began.
         block.random_marks = self._read_random_marks()
         saga = OpenSaga([], block)
         SAGAS.set((*SAGAS.get(), saga))
@@ -1079,7 +1114,10 @@ class Body:
         self._check_cancellation()
 
     def _end_started_work(self, saga: OpenSaga) -> Iterator[Trigger]:
-        """End the branches and calls of a failed saga, so that no compensation overtakes the call that it undoes."""
+        """End the branches and calls of a failed saga, so that no compensation overtakes the call that it undoes.
+
+        The caller waits for each yielded trigger: first for the end of the branches, and then for that of each call.
+        """
         if self.loop is not None:
             # `end` cancels the branches and their calls later, once the loop is idle. The generator is lazy, so that it
             # includes the calls that are requested until then.
@@ -1100,7 +1138,8 @@ class Body:
         in `report.interventions` makes the driver hold the workflow, and the operator's release fires `replay.release`.
         """
         saga.block.add(call)
-        # If a deploy has made the saga fail, this new call diverges from the journal. Its cause then explains why.
+        # A compensation that the journal does not have yet notes the exception in `cause`. If changed code has made the
+        # saga fail in a replay, the call is a divergence, and `cause` explains it.
         if not self.replay.recorded.has_current_round(call):
             described = pass_on_error(raised)
             call.cause = f"{described.type}: {described.message}" if described.message else described.type
@@ -1120,7 +1159,7 @@ class Body:
             if is_shown and self.replay.is_skip(release):
                 return
             call = self.replay.calls.repeat(call)
-            # `exit_saga` has already removed this saga from `SAGAS`, which now has only the enclosing ones.
+            # The repeated call belongs to this saga and to the enclosing ones. `SAGAS` has only the enclosing ones now.
             for each in (*SAGAS.get(), saga):
                 each.block.add(call)
             yield call
@@ -1133,7 +1172,7 @@ def describe_runtime_error(exception: Exception) -> Suspend:
 
 
 def _find_address(request: Mapping[str, Any]) -> str:
-    """Return the address that the key of a request gives to its task, or "" if it has no key."""
+    """Return the address of a request's task by its unique key, or else its idempotency key, or "" without a key."""
     namespace = request.get("namespace") or ""
     if request.get("unique_key"):
         return str(Address(namespace, request["unique_key"], request["handler"]))
@@ -1161,7 +1200,7 @@ def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException
     """
     seen.add(id(error))
     yield error
-    if _find_causes(error, None):  # This is the error of a call.
+    if _find_causes(error, expired=None):  # This is the error of a call.
         return
     members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
     for cause in (*members, error.__cause__ or error.__context__):
@@ -1170,11 +1209,12 @@ def _walk_errors(error: BaseException, seen: set[int]) -> Iterator[BaseException
 
 
 def _find_causes(error: BaseException, expired: TaskId | None) -> list[TaskId]:
-    """Return a list with the ID of the call whose error this exception is, or an empty list if the body has raised it.
+    """Return a list with the ID of the call that caused `error`, or an empty list if the body itself raised `error`.
 
-    A `TimeoutError` that is not the error of a call does not name its timer. It is attributed to `expired`, the timer
-    that has fired last, if there is one.
+    The error of a failed or cancelled call names that call. Any other `TimeoutError` is attributed to `expired`, the
+    timer that has fired last, if there is one.
     """
+    # A cancellation has the call's ID in its own `task` attribute. A failure has it in an attached `ErrorOrigin`.
     origin = error if isinstance(error, TaskCancelledError) else find_origin(error)
     if origin is not None:
         return [TaskId(origin.task)]

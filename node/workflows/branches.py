@@ -116,7 +116,8 @@ class Branch(asyncio.Task[Any]):
         if self._stop_error is not None:
             self._check_stop_error(self._stop_error)
         if not (_is_handling_cancellation() or _is_kept_by_asyncio(self._cancel_error)):
-            # The branch has caught its cancellations and has gone on, so a later ending must cancel it again.
+            # Neither the branch's code nor a `TaskGroup` in it is still handling a cancellation. The branch has gone
+            # on, so its cleanup is over, and a later ending must cancel it again.
             self._handled_cancellations = self.cancelling()
             self._cancel_error = None
         if not (self.is_cleaning_up or self._is_part_of_cleanup):
@@ -194,7 +195,8 @@ class Branch(asyncio.Task[Any]):
         cleanup. The branches for which the ending is responsible are therefore in `Branches.guarded`, and ignore such a
         copy.
         """
-        # An ending runs outside any branch. During its `stop` of A, the request counts as coming from A.
+        # Find the branch that the request comes from. An ending runs outside any branch, so while it stops A, the
+        # caller is A (`stopping`). Otherwise, the caller is the branch that is running, if any.
         caller = self._branches.stopping or self._branches.current
         if caller is None:  # This is a callback, such as that of a timeout in the branch's cleanup.
             return super().cancel(msg)
@@ -274,7 +276,11 @@ class Branches:
         return task if isinstance(task, Branch) else None
 
     def observe(self) -> Branch | None:
-        """Update and return the running branch, which is about to wait or to start something. See `Branch.observe`."""
+        """Record whether the running branch is still cleaning up, and return it. Return None outside a branch.
+
+        Call this whenever a branch is about to wait or to start something, because only the running branch can tell
+        whether it is handling a cancellation.
+        """
         branch = self.current
         if branch is not None:
             branch.observe()
@@ -294,7 +300,7 @@ class Branches:
     def on_done(self, branch: Branch) -> None:
         """Note how and in which order a branch has ended, and wake whatever waits for that."""
         del self.unfinished[branch]
-        # Unlike `exception()`, the attribute leaves asyncio's warning about an unread error in place.
+        # Calling `exception()` instead of reading `_exception` would suppress asyncio's warning about an unread error.
         branch.origin.state = "raised" if branch.cancelled() or branch._exception is not None else "returned"
         branch.rank = self._ended_count
         self._ended_count += 1
@@ -353,8 +359,8 @@ class Branches:
         Return whether the ending has completed or has stopped a branch.
         """
         branches = ending.list_branches()
-        # `deadlocks` counts how often the ending has cancelled cleanups that nothing could wake. At the limit, it stops
-        # waiting for the branches that are left.
+        # An ending also completes, without waiting for its remaining branches, once it has had to cancel deadlocked
+        # cleanups `DEADLOCKS_MAX` times.
         if not branches or ending.deadlocks >= DEADLOCKS_MAX:
             self._endings.remove(ending)
             ending.ended.fire(1)  # Any positive position marks a trigger as fired, and nothing reads this one.
@@ -367,6 +373,8 @@ class Branches:
         for branch in unprotected:
             branch.is_stop_due = True
         targets = [branch for branch in unprotected if not branch.is_cleaning_up]
+        # asyncio passes a cancellation on to the branches that a target awaits. The `guarded` ones ignore it, because
+        # the ending stops them itself.
         self._stop(targets, guarded=unprotected, spares_children=ending.spares_children)
         ending.calls = ()  # An ending cancels calls and spares children only the first time that it advances.
         ending.spares_children = False

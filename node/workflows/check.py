@@ -109,6 +109,7 @@ class _DryBody(Body):
         start = super().prepare(*args, **kwargs)
 
         def start_and_note() -> Any:
+            """Request the call, and keep the handle of a child whose result the function may read later."""
             handle = start()
             # The function can never read the result of a compensation, because only the saga receives its handle.
             if isinstance(handle, ChildHandle) and not handle._call.record.compensates:
@@ -141,7 +142,7 @@ class _DryBody(Body):
 
 
 def create_context(attempt: Attempt, blobs: Mapping[BlobId, bytes], registry: HandlerRegistry) -> Context:
-    """Create the context of an attempt that has no peer."""
+    """Create the context for a replay that only checks new code. It has no peer, so it reads blobs from `blobs`."""
     context = Context(attempt, DEFAULT_STAGING)
     context.blob_files = MemoryFiles(blobs)
     context.find_handler = registry.get
@@ -150,13 +151,16 @@ def create_context(attempt: Attempt, blobs: Mapping[BlobId, bytes], registry: Ha
 
 
 def dry_run(handler: Handler, context: Context, entries: Sequence[JournalEntry], *, reads_ahead: bool) -> DryRun:
-    """Replay the journal of a started workflow. With `reads_ahead`, also look at the values that it has yet to read."""
+    """Replay the journal of a started workflow, and return a report of what its function did.
+
+    With `reads_ahead`, also examine the values in the journal that the function has yet to read.
+    """
     run = DryRun()
     host: Any = _DryHost(run)
     execution = Execution(context, host, copy_variables(), run_function)
     replay = execution.replay
     replay.load(entries)
-    # All code counts as replayed, even that after the last entry, so `Body.is_replaying` suppresses all of its output.
+    # A count beyond the journal's end keeps `Body.is_replaying` true after the last entry, which suppresses all output.
     execution.replayed = len(entries) + 1
     execution.driver = driver = _DryDriver(replay, context, execution.report)
     context.workflow = body = _DryBody(handler, execution, run)
@@ -228,6 +232,8 @@ def check_known_arguments(handler: Handler, context: Context) -> str:
 def check_signal(signal: SignalDefinition, position: int, value: bytes, context: Context) -> str:
     """Return why a workflow could not read the stored value of an unread signal, or "" if it could."""
     try:
+        # Convert the value as an attempt would. The empty `Replay` has no record of an earlier read, so the value is
+        # validated in full. Whatever the read records is discarded with that object.
         RecordedValues(Replay(context.task), context.open_values()).read_signal(signal, position, value)
     except (ConversionError, msgspec.DecodeError, RecursionError) as error:
         return _describe_skip(signal.name, position, str(error))

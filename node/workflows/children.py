@@ -49,15 +49,16 @@ class ChildSubmitter:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a limit keeps the queued children from being submitted."""
+        """Whether the queued children must wait, because the cluster lacks capacity or too many are unfinished."""
         return (
             self.delayed_until_ms is not None
             or len(self._replay.recorded.unfinished_children) >= MAX_UNFINISHED_CHILDREN
         )
 
     def submit(self, room: int) -> Action | None:
-        """Stage as many of the queued children as the limits allow, or return None if none may be submitted now.
+        """Return the action that converts the next batch of queued children into tasks, or None if all must wait.
 
+        Children wait while a limit is reached, and for a delay after the cluster has rejected one for lack of capacity.
         `room` is the number of further calls that the journal accepts. If the write buffer is too large to go into the
         same write as the children, return a write of its oldest records instead.
         """
@@ -92,12 +93,14 @@ class ChildSubmitter:
         elif staged.count > 1:
             self._batch_size = staged.count // 2  # Find the child that was rejected, or submit as many as fit.
         elif rejection.reason in DELAYING_REJECTIONS:
+            # The child stays queued, and is submitted again after a delay.
             self.delayed_until_ms = find_retry_time(replay, self._journal)
             self.delay_reason = rejection.detail
         else:  # The rejection becomes the outcome of this one child.
             call = replay.calls.queued_children[0]
             ended = _reject(call, to_staging_error(rejection), is_limit=rejection.reason in EXCEEDED_LIMITS)
-            self.on_staged(ChildrenStaged(1, [call.record, ended], ()))
+            # Write the call and its failure to the journal, without creating a task.
+            self.on_staged(ChildrenStaged(count=1, records=[call.record, ended], tasks=()))
 
 
 def find_retry_time(replay: Replay, journal: JournalClient) -> int:
@@ -115,6 +118,7 @@ def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStage
         if buffer.size_bytes > BATCH_BYTES:
             break
         count += 1
+        # `_stage` adds the child to `buffer`. For a cancelled or rejected child, it returns an `Ended` record instead.
         records += [call.record, *_stage(call, buffer)]
     return ChildrenStaged(count, records, buffer.take_tasks())
 

@@ -49,7 +49,7 @@ def _track_instances(cls: Any) -> None:
 
 
 class WaitWatch:
-    """Watches the futures of one body's event loop. Each description is the reason for holding the workflow."""
+    """Watches the futures of one body's event loop, and describes the waits for which the workflow must be held."""
 
     def __init__(self, body: object) -> None:
         self.interference = ""
@@ -57,7 +57,7 @@ class WaitWatch:
         self._body = body
         """Compared by identity with the creator of a lock, event or queue, to tell whether this body has created it."""
         self._subjects = weakref.WeakKeyDictionary[asyncio.Future[Any], str]()
-        """The primitive and the place for which each future was created."""
+        """For each future, a description of the lock, event or queue that has created it, with the source line."""
         self._shared: dict[asyncio.Future[Any], None] = {}
         """The futures of the primitives that this body has not created, oldest first."""
 

@@ -108,9 +108,9 @@ class Driver:
         self.wanted_signal = ""
         """The name of the signal that must move from the backlog to the journal before the body can continue, or ""."""
         self.final_write: FinalWrite | None = None
-        """What the function has left to be written together with its result."""
+        """The last buffered records of a function that has returned, if they can be committed with its result."""
         self.missing_child: Ended | None = None
-        """The rejected child because of which the function must fail, although it has returned or restarted."""
+        """The cluster's refusal to create a child, if it fails a workflow whose function has returned or restarted."""
         self.has_dropped_children = False
         """Whether a cancellation has removed children that the function had requested before it ended."""
         self._replay = replay
@@ -134,7 +134,10 @@ class Driver:
 
     @property
     def status(self) -> WorkflowStatus:
-        """The function's state as the cluster stores it. `JournalClient.report` adds the published values."""
+        """The function's state as the cluster stores it. `JournalClient.report` adds the published values.
+
+        `steps.is_suspect` says whether an async step that may have crashed earlier attempts is still running.
+        """
         replay = self._replay
         return WorkflowStatus(
             replay.cursor,
@@ -209,9 +212,10 @@ class Driver:
         # If outside code has completed a future of the body, no replay could repeat what the body would do next.
         if self._report.loop is not None and (interference := self._report.loop.waits.interference):
             return self._suspend(None, interference, "deadlocked")
-        # The fixture and the simulator force a replay after a step, to find code that is not deterministic.
+        # `quorate.testing` can force a replay after a step, to find code that is not deterministic.
         is_replay_forced = self.forces_replay and self.steps.has_recorded_outcome and not self.steps.running
-        # A rejected step has changed a variable. A body that catches its error must not see that, so it is replayed.
+        # A step is rejected, and fails, if it assigns a variable of the body. The body may catch that error and go on,
+        # so a replay must first restore the variable.
         if self._has_rejected_step or is_replay_forced:
             return EndAttempt(Suspend(self.status, 0, HANDOVER))
         if self._replay.has_undelivered:
@@ -221,12 +225,12 @@ class Driver:
     def _start_work(self) -> Action:
         """Return the next action for a function that has seen every entry and is waiting.
 
-        The first of these that is possible and needed wins: submit children, write what cannot wait, write a tick for a
-        timer that is due, start an external call or steps, and wait for the running steps. If none is, suspend the
-        workflow.
+        In order of priority, the actions are: submit children, write urgent changes, write a tick for a timer that is
+        due, start an external call or steps, and wait for the running steps. If none applies, the attempt ends.
         """
-        room = self._count_room()
-        blocker = self._find_blocker(room)
+        room = self._count_room()  # The number of further calls that fit into the journal.
+        blocker = self._find_blocker(room)  # The reason why no call may start now, if there is one.
+        # A child that may react to the cancellation of a step, such as a rollback, must wait until that step has ended.
         may_submit = blocker is None and not self.steps.must_wait(self._calls.queued_children)
         if may_submit and (action := self.children.submit(room)):
             return action
@@ -246,16 +250,19 @@ class Driver:
         return self.journal.page.room - self._write_buffer.count_calls()
 
     def _find_blocker(self, room: int) -> Blocker | None:
-        """Return why no call may start now, or None if they may."""
-        # `room` already counts the records of steps and timers, because they are in the write buffer, so 0 is enough
-        # for them. The record of a child or an external call is not in the buffer, and needs one more place.
+        """Return why no call may start now, or None if calls may start.
+
+        `room` is the number of calls that the journal accepts beyond those in the write buffer. `journal.page` is the
+        cluster's latest report on the journal, so `page.room` does not allow for the buffer.
+        """
+        # Steps and timers are already in the write buffer. A queued child or external call is not, so it needs room.
         needed_room = 1 if self._calls.has_queued_requests else 0
         # A queued step may have its record in the journal already, for example if this is a retry. It must still not
         # start if the journal is at its limit, because its outcome needs another entry.
         if room < needed_room or (self._calls.queued_steps and not self.journal.page.room):
             return Blocker.JOURNAL_FULL
         if self.journal.page.is_draining:
-            return Blocker.HANDOVER  # The end of the drain's grace period would interrupt a new step.
+            return Blocker.HANDOVER  # The peer is draining or stopping, and could interrupt a new step.
         if self.steps.running:
             is_cancelling = self._replay.cancellation.has_fired and self.steps.is_cancelled_step_running
             return Blocker.CANCELLED_STEPS if is_cancelling else None
@@ -267,7 +274,10 @@ class Driver:
         return Blocker.HANDOVER if self.steps.has_withdrawn_step else None
 
     def _start_call(self) -> Action | None:
-        """Start the oldest external call if it need not wait, and otherwise the queued steps."""
+        """Return the next action for the oldest external call or, if none is queued or it must wait, for the steps.
+
+        Return None if no queued step can start either.
+        """
         external = self._calls.queued_external
         # A call that undoes a cancelled step, such as a rollback, must wait until that step has stopped running.
         if external and not self.steps.must_wait([external[0]]):
@@ -300,6 +310,8 @@ class Driver:
 
     def _is_urgent(self, record: Record) -> bool:
         """Return whether a buffered record needs a write now. Otherwise, it travels with a later write."""
+        # These records fix the outcome of a conversion, which a replay could decide differently: a signal that did not
+        # convert to its type, or the converted form of an argument, result or signal.
         if isinstance(record, SignalSkipped) or (isinstance(record, Observed) and record.kind in DECIDED_KINDS):
             return bool(self._calls.queued_steps)  # A step must not act on a value that a crash could still change.
         if isinstance(record, CallCancelled):
@@ -321,9 +333,10 @@ class Driver:
         - A cancellation has arrived while children were waiting for capacity. This drops those children and sets
           `has_dropped_children`. If the function has returned, the caller then cancels the workflow.
         """
-        # Skip the entries that have arrived since the function ended. The argument only words a divergence error.
-        self._replay.finish("")
-        # Children that wait for capacity would otherwise hide a cancellation, and the total timeout, indefinitely.
+        # Skip the entries that have arrived since the function ended. `how` is only text for a divergence error.
+        self._replay.finish(how="")
+        # The queued children can wait for capacity indefinitely. Drop them if the journal has a cancellation, so that
+        # they delay neither that nor the workflow's total timeout.
         if self._calls.queued_children and self.children.is_waiting and self._replay.has_cancellation_from(position=0):
             self.has_dropped_children |= self._calls.drop_attached_children()
         if self.has_dropped_children and self._has_result:
@@ -341,16 +354,17 @@ class Driver:
     def _write_final_records(self, final_records: Sequence[Record]) -> Action:
         """Return the next write for a function that has ended, or `Proceed` if no separate write is needed.
 
-        The buffer may need several writes, and `final_records` go with the last write. If the function has returned,
-        the last records may instead be left in `final_write`, which the cluster commits together with the result.
+        The write buffer may need several writes, and `final_records` go with the last one. They are empty if the
+        function has returned or restarted. After a return, the last buffered records may instead be left in
+        `final_write`, which the cluster commits together with the result.
         """
         buffered = self._write_buffer.records  # This is the buffer itself, so it reflects `drop_call_records` below.
-        needed_room = sum([not isinstance(record, Observed) for record in buffered])  # `Observed` needs no room.
-        # `room` is the number of further calls that the journal accepts before it is full.
+        # `room` is what the journal can still take before it is full. Observations do not count against it.
+        needed_room = sum([not isinstance(record, Observed) for record in buffered])
         if self.journal.page.room < needed_room:
             self._write_buffer.drop_call_records()  # Only steps and timers that were never waited for are lost.
         if not final_records:  # The function has returned or restarted.
-            # The cluster must first learn which children the function has ignored, to show their failures to operators.
+            # First report the children whose outcomes the function has not read, so that operators see their failures.
             if action := self._report_ignored():
                 return action
             if not self._has_unreported_changes():
@@ -368,8 +382,8 @@ class Driver:
 
     def _has_unreported_changes(self) -> bool:
         """Return whether a function that has returned or restarted has left anything that the cluster needs."""
-        # A "types" observation is not worth a write. Only a replay reads it, and this journal is not replayed after a
-        # return or a restart.
+        # Every buffered record needs a write, except a "types" observation, which has the Python types of a value. Only
+        # a replay reads those, and this journal is not replayed after a return or a restart.
         if any(not isinstance(record, Observed) or record.kind != "types" for record in self._write_buffer.records):
             return True
         status = self.status
@@ -378,9 +392,10 @@ class Driver:
         return has_new_status or bool(self._replay.publications.pending)
 
     def _report_ignored(self) -> Action | None:
-        """Report the next children that the function has ignored before it returned or restarted, if any.
+        """Return the write that reports the next batch of ignored children to the cluster, or None if none is left.
 
-        No workflow will act on the error of such a child, so its failure must be shown to operators.
+        A child is *ignored* if it has failed or may still fail, and the function has returned or restarted without
+        reading its outcome. No workflow will act on its error, so its failure must be shown to operators.
         """
         ignored = [child for child in self._calls.list_ignored_children() if child not in self._reported_ignored]
         batch = ignored[:IGNORED_PER_WRITE]
@@ -398,10 +413,15 @@ class Driver:
     # --- Why the attempt waits ---
 
     def _await_async_steps(self, blocker: Blocker | None) -> Action:
-        """Wait for a running step, but no longer than until a timer, a delayed call or a journal write is due."""
+        """Wait for a running step, but no longer than until a timer, a delayed call or a journal write is due.
+
+        `blocker` is the reason why the attempt may start no call, if there is one. If the write is already due, return
+        it instead of a wait.
+        """
         delays_ms = []
         if blocker is not Blocker.JOURNAL_FULL:  # A full journal has no room for a tick or a call.
             queued = itertools.chain(self._calls.queued_children, self._calls.queued_external)
+            # A delayed call ends the wait only if it could start, which a blocker or a cancelled step can prevent.
             wake_at_ms = self._find_wake_time(may_start=blocker is None and not self.steps.must_wait(queued))
             if wake_at_ms is not None:
                 delays_ms.append(max(1, wake_at_ms - self.journal.now_ms))
@@ -414,7 +434,11 @@ class Driver:
         return self.steps.wait(*delays_ms)
 
     def _end_idle_attempt(self, blocker: Blocker | None) -> Action:
-        """Record the waits of a function that has no running step, and suspend the workflow with the reason."""
+        """Return the next action for ending an attempt that has no running step.
+
+        The action is a write while records or waits for signals are unwritten, and then the workflow's suspension.
+        `blocker` is what keeps the attempt from starting more calls, if anything does.
+        """
         if blocker is Blocker.JOURNAL_FULL:
             return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
         # A wait for a signal is recorded only when an attempt ends at it. After the write, the driver comes here again.
@@ -436,9 +460,10 @@ class Driver:
         return self._suspend(self._find_wake_time(may_start=True), reason or "its cancellation")
 
     def _suspend(self, wake_at_ms: int | None, reason: str, hold: Hold = "") -> EndAttempt:
-        """End the attempt until the next entry, or until a Unix time. A `hold` waits for an operator instead.
+        """Suspend the workflow until its journal gets another entry, or until the Unix time `wake_at_ms`.
 
-        The function may stay cached unless it is held or has ended, or the peer is draining.
+        With a `hold`, the workflow waits for an operator instead. Its function may stay cached unless the workflow is
+        held, the peer is draining, or the function has ended (which sets `_final_records`).
         """
         may_cache = not hold and not self.journal.page.is_draining and self._final_records is None
         awaited = b""

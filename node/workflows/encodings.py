@@ -85,7 +85,10 @@ class RecordedEncodings:
         self._store = store
         self._attach = attach
         self._records: dict[str, _Records] = {}
-        """The records of each parameter, by the names of its converter and argument. They are loaded on first use."""
+        """The recorded encodings of each parameter, which are loaded from `observations` on first use.
+
+        A key consists of the names of the converter and the argument.
+        """
 
     def stabilize(self, converter: Converter, arguments: Any) -> Any:
         """Return a copy of a call's JSON arguments that is the same in every replay.

@@ -118,16 +118,17 @@ class Execution:
         self._variables: contextvars.Context | None = None
         """The context variables of the body, which it keeps across attempts."""
         self._close_middleware: Callable[[], None] | None = None
-        """Set while an attempt is open."""
+        """Exits the middleware around the current attempt. It is None between attempts."""
         self._is_parked = False
         self._is_evicted = False
         self._has_body_run = False
-        """Whether the body has run since `work` last looked at its variables."""
+        """Whether the body has run since the last call of `work`, and so may have changed its own variables."""
         self._steps: dict[Call, StepRun] = {}
         """The steps that the host has been given, until their `StepEnded` event has been handled."""
         self._watch = VariableWatch()
+        """Detects a step that assigns a variable of the body, which is forbidden because a replay skips the step."""
         self._buffer: EffectBuffer | None = None
-        """Builds the tasks of the children."""
+        """Builds the tasks of the children. It is created on first use in each attempt."""
         self._unwinder = Unwinder()
 
     # --- The interface for the host ---
@@ -143,7 +144,8 @@ class Execution:
         try:
             return self._variables.run(next, self._main)
         except StopIteration as end:
-            if self._close_middleware is not None:  # An evicted execution has no open attempt to report.
+            # `_close_middleware` is set only while an attempt is open. An evicted execution has no attempt to report.
+            if self._close_middleware is not None:
                 self._close_attempt(end.value)
             return None
         finally:
@@ -162,8 +164,8 @@ class Execution:
         Returns:
             False if nothing was sent, so that the function must be woken after all.
         """
-        # Two jobs are left to the function's thread: checking the variables that a running step can assign, and
-        # finishing an unwinding, which has begun if `outcome` is set.
+        # The function's thread must take over if `_watch` has to check that a step has assigned no variable of the
+        # body, or if the function is unwinding, in which case `outcome` is set.
         if self._watch.is_active or self.outcome is not None:
             return False
         self._handle_events()
@@ -178,6 +180,7 @@ class Execution:
         The caller must already have switched `self.context` to the next attempt.
         """
         self.driver = Driver(self.replay, self.context, self.report)
+        # From now on, `values` must use the blob files and the link of the new attempt.
         self.values.attach(self.context.blob_files, self.context.link.call)
         self._inbox.clear()
         self._is_parked = False
@@ -246,6 +249,7 @@ class Execution:
         """
         if not self.driver.journal.needs_backlog(name):
             return
+        # The driver now has the signal moved into the journal, and `work` returns None when the function can proceed.
         self.driver.wanted_signal = name
         while (wait := self.work()) is not None:
             self.host.block(wait.timeout_s)
@@ -304,7 +308,8 @@ class Execution:
             elif isinstance(event, StepTimedOut) and (step := self._steps.get(event.call)) and step.timeout:
                 log_failure(step.context, step.timeout.error)
             elif isinstance(event, Answered) and not isinstance(event.response, JournalPage):
-                # The request has failed. The buffer's cached task defaults may be the cause, so it is built again.
+                # A request to the peer has failed. The cause may be the task defaults that `_buffer` has cached for
+                # building child tasks, so the next children get a new buffer.
                 self._buffer = None
             self.driver.handle(event)
 
@@ -330,6 +335,7 @@ class Execution:
                 self.driver.handle(stage_external(call, self.context))
             case StartSteps(calls):
                 for call in calls:
+                    # A step must not assign the body's variables in its closure, because a replay skips the step.
                     self._watch.add(call, call.payload.closure)
                     step = self._steps[call] = StepRun(call, self.context, self.post)
                     step.follow(self.context)  # The attempt may have been told to stop before this step existed.
@@ -357,6 +363,8 @@ class Execution:
 
         The middleware does not share its variables with the body, because a cached function outlives the attempt.
         Instead, the body keeps a copy of the variables that this method returns for the execution's first attempt.
+
+        Also register a listener that tells the steps when the attempt is cancelled or loses its lease.
         """
         variables = self._worker_variables.copy()
         stack = contextlib.ExitStack()
@@ -368,7 +376,10 @@ class Execution:
         return variables
 
     def _close_attempt(self, outcome: AttemptOutcome) -> None:
-        """Release what the attempt holds, leave the middleware, and report the outcome to the host."""
+        """Release the attempt's buffers, leave the middleware, and report the outcome to the host.
+
+        If the workflow is held or stalled, also log an error, except in a dry run, which only checks new code.
+        """
         assert self._close_middleware is not None
         self.attempt_outcome = outcome
         self._buffer = None
@@ -377,7 +388,7 @@ class Execution:
         self._close_middleware()
         self._close_middleware = None
         if isinstance(outcome, Suspend) and outcome.hold and not self.context.is_dry_run:
-            # The reason of a hold may quote arguments, which are never logged.
+            # `outcome.hold` is only the kind of hold. The full reason may quote arguments, which are never logged.
             advice = f"run `quorate task why {self.context.task}`"
             log.error("Workflow %s cannot continue (%s); %s", self.context.handler, outcome.hold, advice)
         self.host.finish(outcome)

@@ -65,8 +65,9 @@ class ExternalCaller:
     def start(self) -> Action | None:
         """Return the action that looks up the target of the oldest call, or None if the call has to wait.
 
-        A cancelled call never waits. If the buffered records do not fit in one write, the action writes some of them
-        instead, because the record of the call must not overtake them.
+        Unless it is cancelled, the call waits for a target that may not have been submitted yet, and for the end of a
+        delay, for example after it has found the target's journal full. If the write buffer does not fit in one write,
+        the action writes some of its records instead, because the record of the call must not overtake them.
         """
         call = self._replay.calls.queued_external[0]
         if not call.is_cancelled and (self.delayed_until_ms or 0) > self._journal.now_ms:
@@ -98,8 +99,13 @@ class ExternalCaller:
         self._journal.prepare(records, staged.tasks, on_answer=partial(self._on_answer, staged), signal=staged.signal)
 
     def _on_answer(self, staged: ExternalStaged, rejection: Refused | None) -> None:
-        """Dequeue the call of a committed write. After a rejection, repeat the call or record the error."""
+        """Handle the cluster's answer to the write of the oldest queued call.
+
+        A committed write dequeues the call. A rejection suspends the workflow, leaves the call queued to be made again,
+        or becomes the call's recorded error.
+        """
         signal = staged.signal
+        # Besides its journal records, a write may carry a signal, or a signal with start (`staged.tasks`).
         has_only_records = signal is None and not staged.tasks
         if rejection is None:
             self._replay.calls.on_external_call_written()
@@ -120,9 +126,10 @@ class ExternalCaller:
 
 
 def stage_external(call: Call, context: Context) -> ExternalStaged:
-    """Look up the target of a call, and decide what to write. This may block.
+    """Prepare the write that records an external call's outcome and delivers its signal, if any. This may block.
 
-    An error that a client would get becomes the outcome of the call. A disk error ends the attempt instead.
+    A cancelled call ends without an effect. A signal with start (`payload.start`) becomes a task submission. An error
+    that a client would get becomes the outcome of the call, but a disk error ends the attempt.
     """
     if call.is_cancelled:
         return ExternalStaged(Ended(call.id))
@@ -139,7 +146,9 @@ def stage_external(call: Call, context: Context) -> ExternalStaged:
 def _stage(call: Call, context: Context) -> ExternalStaged:
     """Find the target of a lookup or signal, and return the outcome to record and the signal to deliver, if any.
 
-    The call gets the same checks as the request of a client. `_stage_with_start` handles a signal with start.
+    The call gets the same checks as the request of a client. A failed check becomes the call's recorded error, either
+    here or in `stage_external`, which catches the exception. After a temporary fault, the outcome is `Refused`, and the
+    call is tried again later.
     """
     from quorate.node.admission.tasks import encode_signal  # Imported lazily to keep worker startup fast.
 
@@ -152,7 +161,7 @@ def _stage(call: Call, context: Context) -> ExternalStaged:
     found = context.link.call(lookup)
     if isinstance(found, Refused) and found.reason in ("not_found", "cross_shard"):
         return _reject(call, found)
-    if not isinstance(found, TaskReply):  # A passing fault, such as a timeout, must not become the recorded outcome.
+    if not isinstance(found, TaskReply):  # The fault is temporary, such as a timeout.
         return ExternalStaged(Refused("delayed", str(to_error(found))))
     if call.record.kind == "find":
         # An outcome names its namespace only if that is not the workflow's own.
@@ -167,7 +176,11 @@ def _stage(call: Call, context: Context) -> ExternalStaged:
 
 
 def _stage_with_start(call: Call, context: Context) -> ExternalStaged:
-    """Stage a signal with start as the submission of a task that carries the signal."""
+    """Convert a signal with start into a task that carries the signal, and the record that ends the call.
+
+    `buffer.add_request` builds the task and runs the submit middleware, with a copy of the call's context variables.
+    If it raises, the record has the error, and there is no task.
+    """
     start: ChildPayload = call.payload.start
     request = {**start.request, "signal": {"name": call.record.name, "value": decode_exact(call.payload.value)}}
     buffer = context.create_buffer()
@@ -180,7 +193,8 @@ def _stage_with_start(call: Call, context: Context) -> ExternalStaged:
         field = error.field if isinstance(error, InvalidEffectError) else "signal"
         return _fail(call, invalid_field(field, str(error).removeprefix(f"{field}: ")))
     tasks = buffer.take_tasks()
-    namespace = "" if tasks[0].namespace == context.namespace else tasks[0].namespace  # Middleware may have chosen it.
+    # The record names the namespace only if it differs from the workflow's. Middleware may have changed it.
+    namespace = "" if tasks[0].namespace == context.namespace else tasks[0].namespace
     # The result is the ID of the workflow that receives the signal. A new task gets the ID of the call. If an existing
     # run receives the signal instead, the cluster replaces the result with the ID of that run.
     return ExternalStaged(Ended(call.id, encode_json(call.id), namespace=namespace), tasks=tasks)
@@ -205,7 +219,11 @@ def _fail(call: Call, problem: ProblemError) -> ExternalStaged:
 
 
 def restore_rejection(call: Call, recorded: TaskError) -> QuorateError:
-    """Rebuild the client error that `_fail` has recorded. Its origin tells a retry which call has failed."""
+    """Rebuild the error with which the cluster rejected an external call, from the form that `_fail` has recorded.
+
+    The error carries the call's ID in an `ErrorOrigin`. If it fails the workflow, a manual retry thus knows which call
+    was the cause.
+    """
     fields = recorded.to_fields()
     error = make_rejection_error(fields["attributes"]["status"], fields["attributes"])
     vars(error)[ORIGIN] = ErrorOrigin(call.id, fields)

@@ -162,7 +162,8 @@ class JournalClient:
         attempt = self._context.assignment
         status = WorkflowStatus(len(self._replay.entries))
         message = AppendJournal(attempt.task, attempt.fence, self.writes, status, (), wanted_signal=name)
-        # Every write restarts the attempt's timeout. Passing the current duration keeps this write from shortening it.
+        # Every write restarts the attempt's timeout, with the longer of the task's timeout and `step_timeout_ms`.
+        # Passing the duration that is in effect preserves any extension that an earlier write obtained for a step.
         self.request = Request(replace(message, step_timeout_ms=self.timeout_ms))
         return self._follow(self.request)
 
@@ -173,8 +174,11 @@ class JournalClient:
         return self._follow(self.prepare(records))
 
     def write_ignored(self, children: Sequence[TaskId], on_answer: OnAnswer) -> Action:
-        """Write the oldest buffered records, and report the children whose outcome the function will never read."""
-        request = self.prepare((), on_answer=on_answer)
+        """Return the action that reports `children`, whose outcomes the workflow's function will never read.
+
+        Like every write, the request also carries the oldest buffered records.
+        """
+        request = self.prepare(records=(), on_answer=on_answer)
         assert isinstance(request.message, AppendJournal)
         request.message = replace(request.message, ignored=tuple(children))
         return self._follow(request)
@@ -260,6 +264,7 @@ class JournalClient:
             # write was applied. Only a new attempt can tell what the journal has.
             self._failure = EndAttempt(Returned(error.reason))
         else:
+            # The write was certainly not applied. Unless its sender handles rejections, the workflow suspends.
             on_answer = request.on_answer or self.give_up
             on_answer(Refused(error.reason, str(error)))
 
@@ -274,7 +279,10 @@ class JournalClient:
         self._failure = EndAttempt(Suspend(self.report(), wake_at_ms, rejection.detail[:1_000], hold))
 
     def _on_committed(self, request: Request, page: JournalPage) -> None:
-        """Note what a successful write has stored, and that it has restarted the attempt's timeout."""
+        """Note what a successful write has stored, and report the success to its `on_answer` callback.
+
+        A write also restarts the attempt's timeout, and shows how far this worker's clock is ahead of the cluster's.
+        """
         message = request.message
         if not isinstance(message, AppendJournal) or message.wanted_signal:
             return  # The request has only read entries, or moved signals from the backlog to the journal.
@@ -287,8 +295,8 @@ class JournalClient:
         if self.timeout_ms:  # An attempt without a timeout does not get one from its steps.
             self.timeout_ms = max(self._context.assignment.timeout_ms, message.step_timeout_ms)
         if message.records and page.entries:
-            # `now_ms` subtracts this lag. If this worker's clock were ahead of the cluster's, the driver would
-            # otherwise keep writing ticks whose timestamps are too early to fire a timer.
+            # The lag is the timestamp that this worker expected minus the one that the cluster assigned. `now_ms`
+            # subtracts it, or the driver would keep writing ticks whose timestamps are too early to fire a timer.
             self._lag_ms = max(0, request.created_ms - page.entries[-1].at_ms)
         if request.on_answer is not None:
             request.on_answer(None)

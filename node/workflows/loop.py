@@ -180,6 +180,7 @@ class _Loop:
         `future` is the future of the cancelled wait. Another workflow may have held the primitive, such as a global
         semaphore, so a replay could acquire it before the timeout and take another path.
         """
+        # A wait that is cancelled right after a timer counts as timed out, unless the whole workflow is cancelled.
         is_timeout = self._replay.has_just_fired_timer and not self._replay.cancellation.has_fired
         if is_timeout and (shared_wait := self.waits.describe_if_shared(future)):
             self._hold(shared_wait)
@@ -197,9 +198,9 @@ class _Loop:
         return self.waits.describe_idle(self.branches.unfinished)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
-        """Start a branch, and register it with the running branch, of whose cleanup it may be a part.
+        """Start a branch. If its creator is cleaning up, it joins that cleanup, so that an ending does not cancel it.
 
-        `observe` returns the running branch, if any, after updating whether that branch is handling a cancellation.
+        `observe` returns the running branch, if any, after updating whether it is cleaning up, which `add` then checks.
         """
         creator = self.branches.observe()
         branch = self._start_branch(coro, name, context)
@@ -209,7 +210,8 @@ class _Loop:
 
     def _start_branch(self, coroutine: Any, name: str | None = None, context: Any = None) -> Branch:
         """Create a branch, and register it with the loop and with the open sagas, which end it if they fail."""
-        number = next(self._numbers)  # The default name would count the tasks of the whole process.
+        # The default name uses this loop's counter. That of asyncio covers the whole process, so replays would differ.
+        number = next(self._numbers)
         branch = Branch(self.branches, number, coroutine, loop=self, name=name or f"Task-{number}", context=context)
         self.branches.unfinished[branch] = None
         branch.add_done_callback(self.branches.on_done, context=contextvars.Context())
@@ -274,6 +276,7 @@ class _Loop:
         for task in self.branches.unfinished:  # These have survived every round.
             with contextlib.suppress(BaseException):
                 task.get_coro().close()
+        # An error keeps its frames alive, and with them any open generator, whose cleanup must also run now.
         for task in unwound:  # Reading each error also keeps asyncio from logging it.
             try:
                 task.result()

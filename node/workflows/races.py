@@ -41,11 +41,12 @@ class Race:
         self._ended: list[tuple[int, float, int, object]] = []
         """A heap of the completed calls and futures, as (position in the journal, rank, number, item).
 
-        The rank orders the items that completed at the same position. The number, from `_numbers`, breaks any tie.
+        The rank orders the items at one position: calls first, then branches in the order in which they ended, and then
+        other futures. The number, from `_numbers`, breaks any tie.
         """
         self._numbers = itertools.count()
         self._change = Trigger()
-        """Fires when an item may have completed. Each `watch` has its own."""
+        """Fires when an item may have completed. A trigger fires only once, so each call of `watch` replaces it."""
 
     def add_signal(self, signal: SignalDefinition) -> None:
         self._signals.append(signal)

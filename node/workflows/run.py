@@ -76,12 +76,13 @@ def _describe_crash(context: Context, exception: BaseException) -> AttemptOutcom
     if reason := context.find_stop_reason():
         return Returned(reason)
     if isinstance(exception, NoRoomError):
-        return NO_ROOM
+        return NO_ROOM  # This peer's disk is full, so the attempt is returned for another peer to run.
     error = to_task_error(exception)
     log_failure(context, error, exception)
     if isinstance(exception, Exception):
         return describe_runtime_error(exception)
-    return Failed(error, context.elapsed_ms, "fail")  # An exception such as `SystemExit` is no bug in the runtime.
+    # An exception such as `SystemExit` is no bug in Quorate, so the workflow fails as it would after `Fail`.
+    return Failed(error, context.elapsed_ms, retry_override="fail")
 
 
 def _run(body: Body, context: Context) -> Main:
@@ -141,7 +142,8 @@ def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, Base
         # Clearing the frames closes their open generators now. The garbage collector would run the `finally` blocks
         # of these generators outside the workflow, where a step is an ordinary function and takes effect.
         traceback.clear_frames(exception.__traceback__)
-        if body.execution.outcome is not None:  # In an unwinding, clear the frames of the chained exceptions too.
+        # `outcome` is set once the function has started to unwind. Then clear the frames of chained exceptions too.
+        if body.execution.outcome is not None:
             release_frames(exception)
         return None, exception
     finally:
@@ -180,7 +182,8 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
             if not loop.ready:
                 yield from deliver_event()
             elif not (handle := loop.ready.popleft()).cancelled():
-                # The loop may have changed threads, and asgiref hides its context variables from other threads.
+                # The loop may have changed threads. The asgiref library, which Django uses, shows its context variables
+                # only to the thread that has set them, so `adopt_locals` makes them visible on this one.
                 handle._context.run(adopt_locals)  # type: ignore[attr-defined]  # `get_context` needs Python 3.12.
                 call_interruptibly(context, handle._run, (), {})
                 body.on_callback_done()
@@ -226,6 +229,7 @@ def _skip_rest(body: Body, how: str) -> None:
     `how` says how the function has ended. It completes the sentence "but the code ...", as in "returned".
     """
     body.execution.check_active()
+    # A divergence in this block holds the workflow, and is not raised in the function.
     with body.outside_body():
         body.check_reads()  # Changed code that has drawn other random values, for example, is a divergence too.
         body.replay.finish(how)
@@ -234,16 +238,18 @@ def _skip_rest(body: Body, how: str) -> None:
 def _conclude(body: Body, context: Context, value: Any, exception: BaseException | None) -> Main:
     """Turn the value or the exception with which the function has ended into an outcome.
 
-    Three calls can raise `Unwind` instead. `check_active` does so if the attempt already has an outcome or must stop,
-    even if the function has caught an earlier `Unwind`. `check_error` and `_skip_rest` do so to hold the workflow.
+    Raise `Unwind` instead if the attempt already has an outcome or must stop, even if the function has caught an
+    earlier `Unwind` (`check_active`). Also raise it to hold the workflow, if the function has failed on an object of
+    another event loop (`check_error`), or has diverged, as by ending before a call in its journal (`_skip_rest`).
     """
     body.execution.check_active()
     if exception is not None:
-        body.check_error(exception)  # This holds the workflow if the cause is an object of another event loop.
+        body.check_error(exception)
         # The reported traceback begins in the application's code. `with_traceback` is taken from `BaseException`,
         # because the exception's class may override it.
         trace = skip_own_frames(exception.__traceback__, __file__, call_interruptibly.__code__.co_filename)
         BaseException.with_traceback(exception, trace)
+    # `error` is the exception as a `TaskError`. The uncaught error of a child keeps its original type and message.
     error = None if exception is None else pass_on_error(exception)
     _skip_rest(body, "returned" if error is None else f"raised {error.type}: {error.message}")
     if body.has_seen_cancellation:  # The workflow ends as cancelled, even if its cleanup has returned or failed.
@@ -259,7 +265,12 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
 
 
 def _restart(body: Body, context: Context, arguments: bytes) -> Main:
-    """Return the outcome that restarts the workflow. Fail if the arguments are too large or a child was rejected."""
+    """Return the outcome that restarts the workflow with the JSON `arguments`, or else a failure.
+
+    The workflow fails if the stored form of the arguments, which may refer to blobs, exceeds the size limit. It also
+    fails if the cluster has rejected a child, because it would otherwise restart without a part of its work. That is
+    checked last, because `end_function` still submits the queued children.
+    """
     limit_bytes = context.settings.limits.args_bytes
     args, size_bytes = context.open_values().dump(decode_exact(arguments), limit_bytes, is_arguments=True)
     if size_bytes > limit_bytes:
@@ -308,7 +319,7 @@ def _describe_missing_child(body: Body) -> TaskError | None:
 
 
 def _fail(body: Body, context: Context, error: TaskError, exception: BaseException | None = None) -> Main:
-    """Record how to retry the workflow, and return its failure."""
+    """Record the `Raised` entry that tells a manual retry what to do with each call, and return the failure."""
     raised = replace(body.describe_failure(exception), error_type=error.type[:TEXT_MAX])
     yield from body.execution.end_function([raised])
     log_failure(context, error, exception)

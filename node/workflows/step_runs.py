@@ -56,7 +56,8 @@ class StepRun:
         if self.is_async:
             self.context.cancelled.set("cancelled")
         elif self.take():
-            self.report(None)  # No thread can take the step now, so it is reported as withdrawn.
+            # `take` succeeds only once, so no thread can start the step now. None reports it as withdrawn.
+            self.report(None)
 
     def time_out(self, stack: str) -> None:
         """Fail the try, whatever it later returns, and ask it to stop. `stack` shows where it is."""
@@ -102,7 +103,8 @@ class StepRun:
             return Returned(reason)
         self.context.start_clock()
         on_start()
-        # asgiref hides its context variables, such as Django's time zone, from threads that have not set them.
+        # Let the step see the inherited context variables of asgiref, such as Django's time zone. asgiref otherwise
+        # hides them from every thread except the one that has set them.
         adopt_locals()
         return await invoke_async_handler(self._handler, self.context)
 

@@ -94,7 +94,7 @@ class StepScheduler:
         self._timed_out: set[Call] = set()
         """The running steps that have exceeded their timeout, but have not stopped yet."""
         self._first_async_steps: Sequence[Call] = ()
-        """The first async steps that this attempt has started. See `is_suspect`."""
+        """The first async steps that this attempt has started. One of them may have crashed earlier attempts."""
         self._synchronous: Call | None = None
         """The running synchronous step, which may still be waiting for a thread."""
         self._synchronous_started_ms = 0
@@ -133,9 +133,9 @@ class StepScheduler:
     def find_longest_timeout_ms(self) -> int:
         """Return the time that the attempt needs after its next write, or 0 if its own timeout is enough.
 
-        That is the longest timeout that a running or queued step declares, where "no limit" counts as `MAX_MS`. A step
-        that has been told to stop needs `STOP_MS`. One that declares no timeout (None) uses that of the attempt, and
-        so needs no extra time.
+        That is the longest timeout that a running or queued step declares, where 0 (no limit) counts as `MAX_MS`. A
+        step that has been told to stop needs `STOP_MS`. A step whose `timeout_s` is None uses the timeout of the
+        attempt, and so needs no extra time.
         """
         longest_ms = STOP_MS if self._timed_out or self.is_cancelled_step_running else 0
         for call in itertools.chain(self.running, self._replay.calls.queued_steps.values()):
@@ -174,8 +174,8 @@ class StepScheduler:
     def start(self) -> Action | None:
         """Return the action that starts the queued async steps and the first synchronous step, or None.
 
-        A step stays queued if it must wait for a cancelled step to stop. If the journal needs a write first, return the
-        action for that write instead.
+        A step stays queued if it must wait for a cancelled step to stop. Return a journal write instead if a queued
+        step already has an outcome, or if the attempt could time out before one of the steps does.
         """
         requested: Iterable[Call] = self._replay.calls.queued_steps.values()
         if self._asked_to_stop:
@@ -192,9 +192,11 @@ class StepScheduler:
             return self._journal.write()  # This restarts the attempt's timeout.
         self._synchronous = next((call for call in candidates if not call.payload.handler.is_async), None)
         calls = [call for call in candidates if call.payload.handler.is_async]
-        if not self._first_async_steps:  # These steps may have crashed earlier attempts (see `is_suspect`).
+        # A step that crashed the worker of an earlier attempt has no outcome, so it may be among the first to start.
+        # `is_suspect` therefore tells the cluster whether one of these steps is still running.
+        if not self._first_async_steps:
             self._first_async_steps = tuple(calls)
-        self.has_withdrawn_step = False
+        self.has_withdrawn_step = False  # An earlier withdrawal no longer makes the driver hand the workflow over.
         if self._synchronous is not None:
             calls.append(self._synchronous)
             self._synchronous_started_ms = self._context.elapsed_ms
@@ -206,14 +208,14 @@ class StepScheduler:
     def stop_unwanted(self) -> Action | None:
         """End the steps that the function has cancelled, and those that have timed out in an earlier attempt.
 
-        A queued step is not started. Its outcome, a cancellation or a timeout error, goes into the write buffer. For
-        the running steps that are cancelled, return the action that tells them to stop, once for each.
+        Such a step leaves the queue without starting, and its cancellation or timeout error goes into the write buffer.
+        Return an action that stops the cancelled steps that are running, unless they have already been asked to stop.
         """
         unwanted = [
             call for call in self._replay.calls.queued_steps.values() if call.is_cancelled or call.timeout is not None
         ]
-        # If a whole attempt has timed out, the replay marks every queued step with that timeout. Only the step in the
-        # timeout's stack trace is to blame.
+        # A timeout that names no call is that of a whole attempt, and the replay marks every queued step with it. Only
+        # the step that appears in the timeout's stack trace is to blame, so the mark is removed from the others.
         blamed_step = next(filter(_has_caused_attempt_timeout, unwanted), None)
         for call in unwanted:
             has_attempt_timed_out = call.timeout is not None and call.timeout.call is None
@@ -273,7 +275,7 @@ class StepScheduler:
     def on_ended(self, call: Call, outcome: AttemptOutcome | None) -> None:
         """Keep the outcome of a step for `record`. None means that it was withdrawn, so it is queued again."""
         if call not in self.running:
-            return  # The function has ended, or the step was rejected before it stopped.
+            return  # The workflow's function has ended, or the driver has already failed the step.
         self.running.remove(call)
         self._asked_to_stop.discard(call)
         self._timed_out.discard(call)
@@ -290,6 +292,8 @@ class StepScheduler:
 
         The cluster can reject side effects and large values, for example because of a quota. An outcome that has them
         gets a write of its own, so that the rejection concerns only its step. Other outcomes share a write.
+
+        If a step was interrupted, for example because the attempt must stop, return the action that ends the attempt.
         """
         journal = self._journal
         while self._outcomes:
@@ -315,10 +319,10 @@ class StepScheduler:
         if rejection.reason not in DELAYING_REJECTIONS:
             self._outcomes.appendleft((call, Failed(to_staging_error(rejection))))
             return
-        # If a quota has delayed the side effects, the outcome is kept, so that the next try only has to write it.
-        # The outcome is not kept, and the step runs again, in two cases:
-        # - The reason is "stale_config", which means that the configuration has changed.
-        # - The result, or an argument or signal of a staged task, has a blob. That file belongs to this attempt.
+        # The reason is either "delayed", by a quota, or "stale_config". After a delay, the outcome is kept, so that the
+        # next try only has to write it. The step must instead run again in two cases:
+        # - After "stale_config", its staged tasks must be built again, because their configuration has changed.
+        # - Its outcome has a blob, whose file belongs to this attempt. The next try may be in another attempt.
         values = [outcome.result, *map(all_arguments, outcome.staged)]
         values += [task.signal.value for task in outcome.staged if task.signal is not None]
         if rejection.reason == "delayed" and not any(map(find_blobs, values)):

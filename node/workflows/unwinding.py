@@ -51,7 +51,10 @@ class Unwinder:
         return error
 
     def close(self) -> None:
-        """Reset the unwinder once the workflow's function has ended, and restore this thread's trace function."""
+        """Reset the unwinder once the workflow's function has ended, and restore this thread's trace function.
+
+        After `UNWIND_PATIENCE` exceptions, `create` may install its own trace function to break the loop.
+        """
         if self._count >= UNWIND_PATIENCE:  # Only then has `create` saved the trace function, and perhaps replaced it.
             sys.settrace(self._trace)
         self._count = 0
@@ -85,7 +88,8 @@ def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, eve
     This is the trace function of a frame that keeps catching `Unwind`. `call_offset` and `call_line` are the bytecode
     offset and the line of the call in the `try` block. A line that runs at an earlier offset begins the next iteration.
     """
-    # A `while True` loop may jump from its end straight into the `try` block, so the jump itself is the last chance.
+    # A `while True` loop may jump from its end straight into the `try` block, so that no line runs between the two.
+    # `Unwind` must then be raised at the jump, which Python attributes to a line above the call.
     is_jumping_back = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
     if event == "line" and (is_jumping_back or frame.f_lasti < call_offset):
         raise Unwind

@@ -62,16 +62,15 @@ class RecordedValues:
         if `is_accepted` says that a workflow has converted the argument for a call or a restart.
         """
         source = Observed("argument", argument.name[:TEXT_MAX])
-        was_read = self._observations.has_progress
+        was_read = self._observations.has_progress  # A body that has started has received all of its arguments.
         if is_accepted or was_read or self._find(source):
             subject = f"the argument `{argument.name}`"
             return self._restore(
                 source, argument.codec, lambda: argument.value, converter.parse, subject, was_read=was_read
             )
         value, observed = self._accept(source, argument.codec, argument.value, argument.name)
-        # `observed` differs from `source` if the data alone does not determine the value. It is recorded in that case,
-        # and also if a validator could decide differently next time.
-        # Otherwise the next attempt gets the same value from the data, and the write can be saved.
+        # `source` only names the argument. `observed` also has the converted form if the data alone does not determine
+        # the value. A replay needs a record only for that form, or to keep a validator from deciding differently.
         if observed != source or converter.traits.has_validators:
             self._observations.record(observed)
         self._record_types(source, value)
@@ -183,16 +182,15 @@ class RecordedValues:
             raise NoRoomError(f"cannot store a large value: {error}") from error
 
     def encode_accepted(self, converter: Converter, arguments: list[Any] | dict[str, Any]) -> Any:
-        """Encode arguments that a validator has just rejected, if it has accepted them before. Otherwise return None.
+        """Encode arguments that a validator has just rejected, or return None if the rejection stands.
 
-        If a deploy makes a validator stricter, a replay must not raise an error where the first run did not. The
-        arguments are therefore encoded again as a restoration, in which validators cannot reject them. That is allowed
-        if the journal already has the call. For a new call, each argument must pass the validators, unless the workflow
-        has received it with the same annotation, or it contains an object such as a model, whose validators ran when it
-        was created.
+        A deploy may make a validator stricter, but a replay must not fail on values that were accepted earlier. The
+        rejection is therefore ignored if the journal already has this call. For a new call, it is ignored only if each
+        argument is valid now or was validated earlier: either the workflow received it with the same annotation, or it
+        contains an object, such as a model, whose validators ran when the object was created.
         """
         with contextlib.suppress(ConversionError):
-            with restoring():
+            with restoring():  # Validators cannot reject a value in this block.
                 encoded = converter.encode_arguments(arguments)
             if not self._replay.recorded.has_match(converter.name, CallArguments(encoded, converter)):
                 for argument in converter.locate_arguments(arguments):
@@ -206,10 +204,11 @@ class RecordedValues:
             argument.codec.encode(argument.value, True)
 
     def encode_signal(self, signal: SignalDefinition, value: Any, target: str) -> Any:
-        """Return the JSON form of a value for another workflow.
+        """Return the JSON form of a signal's value, which the body sends to the workflow `target`.
 
-        If a validator rejects the value, a deploy may have made it stricter. The error is therefore ignored if the
-        journal already has this signal, or if `encode_accepted` finds that the workflow has accepted the value before.
+        A deploy may have made a validator stricter, so a rejected value is encoded again as a restoration, which
+        validators cannot reject. That form is returned if the journal already has this signal, or if `encode_accepted`
+        finds that the workflow has accepted the value before. Otherwise, the validator's error is raised.
         """
         try:
             return signal.encode(value)
@@ -228,10 +227,11 @@ class RecordedValues:
         return self._observations.find(source.kind, source.name)
 
     def _accept(self, source: Observed, codec: Codec, data: Any, name: str) -> tuple[Any, Observed]:
-        """Convert new input. Return its value, and the record from which `_restore` gets the same value.
+        """Convert `data` for the first time. Return the value, and an observation from which `_restore` gets it again.
 
-        That record is `source` itself if the data determines the value. It has the converted form if a validator has
-        changed the value, or if a default such as `uuid4()` was filled in.
+        `source` is an observation that only identifies the input. It is returned unchanged if the data determines the
+        value. The converted form is added to it if a validator has changed the value, or if a default such as `uuid4()`
+        was filled in. If that value cannot be encoded, the observation is marked as unverifiable instead.
         """
         value = convert_named(name, codec.decode, data)
         if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
@@ -277,7 +277,11 @@ class RecordedValues:
         *earlier, latest = forms
 
         def restore(observed: Observed) -> tuple[Any, bool]:
-            """Convert and check one form. Return the value, and whether it has gained new fields."""
+            """Convert one version of the value's JSON data to the current type.
+
+            Return the value, and whether a field that the data lacks has received its default.
+            """
+            # A record without a value stands for the original data, which `load` returns.
             data = load() if observed.value is None else self._store.load(observed.value, parse)
             value, has_new_fields = restore_value(
                 codec, data, subject, is_exact=observed.is_verifiable, validated=self.validated
@@ -321,13 +325,13 @@ class RecordedValues:
     def _check_plain(self, source: Observed, data: Any, value: Any, subject: str) -> None:
         """Raise `DivergenceError` if a new annotation gives other types to data that was read as plain JSON.
 
-        `value` is what the current code has converted from `data`, which an earlier attempt has already read. If the
-        journal has types for `source`, `_check_types` compares them. Otherwise, that attempt saw plain JSON or data
-        with type tags.
+        An earlier attempt has read `data`, and the current code has now converted it to `value`. `source` identifies
+        the value in the journal, and `subject` names it in the error.
         """
+        # A scalar is still plain JSON. If the journal has recorded the value's types, `_check_types` compares them.
         if type(value) in SCALARS or self._find(_identify_types(source)):
             return
-        # Tagged data, such as a tagged `Decimal`, already had its types when the earlier attempt read it.
+        # Data with a `$quorate` tag names its own type, such as `Decimal`, so the earlier attempt saw that type too.
         if not ValueTypes(value).is_plain and TAG_BYTES not in encode_json(data):
             problem = "the plain JSON that the workflow saw would become another type"
             raise DivergenceError(f"the code can no longer convert {subject}: {problem}")
@@ -338,6 +342,7 @@ class RecordedValues:
         `source` identifies the value in the journal, and `subject` names it in the error. If `is_annotated` is true,
         the code declares the value's type, so a recorded tuple or set may become another type, such as a list.
         """
+        # The journal has the types in a separate observation. A value without such an observation is not checked.
         for observed in self._find(_identify_types(source)):
             try:
                 ValueTypes(value).check(msgspec.json.decode(observed.value or b"{}"), is_annotated=is_annotated)
@@ -371,11 +376,11 @@ class RandomStream:
     def __init__(self, replay: Replay, kind: Literal["random", "uuid"]) -> None:
         self.generator = Random(replay.sagas.random_seed + kind.encode())
         self._seed = replay.sagas.random_seed
-        """The seed in use, by which `follow_seed` notices that a retry has changed it."""
+        """The seed in use, by which `follow_seed` notices that a manual retry has changed it."""
         self._replay = replay
         self._kind = kind
         self._mark = self.read_mark()
-        """How far the generator had advanced at the latest `check`."""
+        """The generator's position at the latest `check`, which compares positions with those in the journal."""
 
     def follow_seed(self) -> None:
         """Begin a new sequence if a retry has changed the seed. The code may hold the generator, so it is kept."""
@@ -389,10 +394,10 @@ class RandomStream:
         return b"[%d,%d]" % (state[0], state[-1])
 
     def check(self) -> None:
-        """Record how far the generator has advanced at this wait, or compare that with an earlier attempt's record.
+        """Record the generator's position (its *mark*) when the body waits, or compare it with the journal's record.
 
-        A difference raises `DivergenceError`. If the code has not used the generator since the last check, nothing
-        happens.
+        A different position raises `DivergenceError`, because the body no longer gets the values of earlier attempts.
+        If the body has not used the generator since the last check, nothing happens.
         """
         mark = self.read_mark()
         if mark == self._mark:

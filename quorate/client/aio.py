@@ -196,7 +196,7 @@ class AsyncClient(
         """Find a task by its idempotency key or its unique key. See `Client.find`."""
         name, converter = identify_handler(handler)
         address = build_address(name, **keys)
-        await flush_pipeline_async()
+        await flush_pipeline_async()  # An enclosing `quorate.pipeline()` block may still be submitting the task.
         found = await self._core.find(address, name)
         return cast("AsyncHandle[Any]", AsyncHandle._for_address(self._core, found, converter))
 
@@ -207,7 +207,7 @@ class AsyncClient(
         applied. Submitted tasks keep running in the cluster.
         """
         try:
-            await flush_pipeline_async()
+            await flush_pipeline_async()  # Wait for the submissions of an enclosing `quorate.pipeline()` block.
         finally:
             await self._core.close()
 

@@ -98,6 +98,7 @@ class AsyncHandle(HandleBase[R]):
         cached = self._find_details(self._core)
         if cached is not None and not self._has_unconfirmed_failure(self._core):
             return cached
+        # The guard reads the task, and raises an error if a handler occupies a worker to poll for the task's start.
         info = await self._call(lambda core, task: core.deadlock_guard.read(task, consistency))
         if consistency == "stale":
             return info  # A stale read may be older than the cached outcome, and must not replace it.
@@ -158,7 +159,11 @@ class AsyncHandle(HandleBase[R]):
         return await operation(self._core, self._address or await self._await_id())
 
     async def _await_id(self) -> str:
-        """Return the task ID, which a pipelined or transactional submission does not have at first."""
+        """Return the task ID, which a pipelined or transactional submission does not have at first.
+
+        For a task submitted in a `quorate.pipeline()` block, wait until the cluster has accepted or rejected it. For a
+        transactional submission, ask the cluster which task it has become.
+        """
         if (pending := self._pipelined_task) is not None and not pending.submission.is_settled:
             await pending.run(pending.wait)
         # `GET` accepts the ID of a transactional submission, but the request that polls for many tasks needs task IDs.
@@ -193,9 +198,10 @@ class AsyncHandle(HandleBase[R]):
             raise TimeoutError(f"task {self._id or self.key} did not finish within {timeout} s") from None
 
     def _watch(self) -> None:
-        """Create a new future, and resolve it from the cache or start polling for the task's outcome.
+        """Create a future for the task's outcome. Resolve it at once if the outcome is cached, or else start polling.
 
-        A handle with a `key` counts as the task's submitter, which also accepts a result that a peer pushes.
+        A handle with an idempotency key (`key`) counts as the task's submitter. Its future can therefore also be
+        resolved by a result that a peer pushes on a channel.
         """
         task = self.id
         ended = self._find_details(self._core)
@@ -217,7 +223,11 @@ def watch_all(handles: Iterable[AsyncHandle[Any]]) -> None:
 async def _start_waiting(
     handles: Iterable[AsyncHandle[R]], timeout_s: float | None
 ) -> tuple[list[AsyncHandle[R]], float | None]:
-    """Start polling once the pipelined tasks have their IDs. Return the handles and the deadline for their results."""
+    """Start polling for the results of `handles`. Return the handles as a list, and the deadline for their results.
+
+    Polling needs task IDs, so this first waits for those of pipelined and transactional submissions. That wait counts
+    towards `timeout_s`.
+    """
     pending = list(handles)
     async with asyncio.timeout(timeout_s) as limit:
         for handle in pending:
@@ -252,7 +262,7 @@ async def as_completed(
             handle.future().result()  # This raises an error of the wait itself, but not the failure of the task.
             yield handle
     finally:
-        for future, callback in callbacks:  # A callback would keep the client polling.
+        for future, callback in callbacks:  # The client polls for a task as long as its future has a callback.
             future.remove_done_callback(callback)
 
 

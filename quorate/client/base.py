@@ -154,7 +154,8 @@ class HandleBase(HasOutput[R]):
         """Create the handle of a pipelined task, which has no ID yet."""
         handle = cls(client, "", pending.request["key"], find_converter(pending.request))
         handle._pipelined_task = pending
-        # The list is shared, not copied, so the batch also includes the handles that the pipeline creates later.
+        # A batch is a group of handles whose results are fetched with one poll. The list is shared, not copied, so the
+        # batch also includes the handles that the pipeline adds to it later.
         handle._batch = pending.siblings
         pending.siblings.append(weakref.ref(handle))
         return handle
@@ -191,9 +192,10 @@ class HandleBase(HasOutput[R]):
         return (ended := self._find_ended()) is not None and ended.state is not State.SUCCEEDED
 
     def _has_unconfirmed_failure(self, core: ClientCore) -> bool:
-        """Return whether a cached failure must be read again, because any process may have retried the task since.
+        """Return whether this handle has cached a failure, and must therefore read the task again.
 
-        A closed client cannot read it, and therefore keeps the failure.
+        A cached failure may be outdated, because any process can retry the task. If the client is closed, the task
+        cannot be read, so the failure counts as final.
         """
         return self._has_failure() and not core.transport.backend.is_closed
 

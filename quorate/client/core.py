@@ -149,7 +149,7 @@ class ClientCore:
             return
         with apply_submit_middleware(hooks, tasks) as requests:
             for request in requests:
-                # The middleware needs the key to act on an unknown outcome.
+                # The middleware needs the idempotency key to identify the task if the submission ends in doubt.
                 request.update(ensure_key(request, self.backend.new_key))
             yield PreparedTasks(requests, self.backend)
 
@@ -279,7 +279,7 @@ class ClientCore:
 
         Returns:
             The finished task, or None at once if a handler is calling or too many callers are already waiting in this
-            way. The caller must then use `watch`.
+            way. The caller must then use `watch`, which keeps a handler from waiting for a task of its own cluster.
 
         Raises:
             TimeoutError: The task did not finish in time.
@@ -302,11 +302,13 @@ class ClientCore:
     async def _poll_replica(self, task: str) -> TaskInfo | None:
         """Wait briefly for a task with a stale read, and return it only if it has certainly succeeded.
 
-        A stale read is cheaper, because the peer answers from its own state without consulting a quorum. For any other
-        answer, this returns None and the caller makes a linearizable read. A failure may be outdated, because the task
-        may have been retried. A task with `partition` options may also have run on the other side of a partition, with
-        another result. A lagging peer may not know yet that the task exists, which gives `NotFoundError`, or that it
-        was purged, which is why a success counts only if the peer's state is recent.
+        A stale read is cheaper, because the peer answers from its own state without consulting a quorum. Otherwise,
+        return None so that the caller makes a linearizable read. In particular, these answers are not trusted:
+
+        - The task does not exist. A lagging peer may not know it yet.
+        - The peer's state is not recent. The task may have been purged since.
+        - The task has failed. It may have been retried since.
+        - The task has `partition` options. It may have another result on the other side of a partition.
         """
         query = {"wait": format_seconds(REPLICA_POLL_S), "consistency": "stale"}
         try:
@@ -350,7 +352,10 @@ class ClientCore:
     async def await_reply(
         self, task: str, update: TypedUpdate[Any, Any] | str, key: str, timeout_s: float | None
     ) -> Any:
-        """Wait for the reply to an update that was sent with start."""
+        """Wait for the reply to an update that was sent as a signal with start, under the idempotency key `key`.
+
+        Raise `WaitInHandlerError` if the caller is a handler of the same cluster, whose wait could cause a deadlock.
+        """
         await self.deadlock_guard.check()
         return await UpdateCall(self.transport, self.backend, task, update, key, timeout_s).receive()
 
@@ -388,8 +393,9 @@ class ClientCore:
     def watch(self, task: str, listener: CompletionListener) -> None:
         """Poll for a task in the background, and call `listener` when it has finished.
 
-        Each shard, which the tag in a task's ID names, has its own waiter, so an unreachable shard delays no other.
-        Calls from handlers get a separate waiter, which fails instead of waiting for a task of the handler's cluster.
+        A `TaskWaiter` does the polling. Each shard has its own, so an unreachable shard delays no other. The tag in a
+        task's ID names its shard. Calls from handlers get a separate waiter, which fails instead of waiting for a task
+        of the handler's own cluster, because such waits could leave no worker to run that task.
         """
         in_handler = self.deadlock_guard.detect_handler()
         key = tag_of(task), in_handler

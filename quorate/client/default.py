@@ -207,7 +207,7 @@ async def submit_async(request: Mapping[str, Any]) -> AsyncHandle[Any]:
 async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handle[Any]:
     """Submit a task from a thread, which stops retrying if the calling asyncio task is cancelled."""
     runner = client._runner
-    if runner.is_simulated:  # It takes only virtual time, and needs no thread.
+    if runner.is_simulated:  # A simulated submission waits only in virtual time, so it needs no thread.
         return client._submit([request])[0]
 
     def send(run: Run) -> Handle[Any]:
@@ -233,7 +233,8 @@ async def find_async(converter: Converter, keys: FindOptions) -> AsyncHandle[Any
     await flush_pipeline_async()  # The task may still be waiting in the caller's pipeline.
     # The default client is a blocking one, so the lookup runs in a thread.
     found = await call_cancellably(client._runner, lambda run: run(lambda core: core.find(address, converter.name)))
-    # If the signals of other handles join the caller's database transaction, those of this handle do so too.
+    # If a framework such as Django makes submissions transactional, `_add_transactions` makes the signals that are sent
+    # through this handle commit with the caller's database transaction too.
     return to_async(_add_transactions(Handle._for_address(client._runner, found, converter)))
 
 

@@ -79,9 +79,9 @@ class ThreadedHandle(AsyncHandle[T]):
     def _needs_watch(self) -> bool:
         """Return whether this handle needs a new asyncio future.
 
-        Its future copies the outcome of `_source`, the blocking handle's future. In addition to the cases of the base
-        class, it is outdated if the blocking handle has or needs a newer future, or if it belongs to another event
-        loop.
+        The base class asks for one if this process has none yet, or if the last one has failed or was cancelled.
+        This handle's future copies the outcome of `_source`, a future of the blocking handle. It is therefore also
+        outdated if the blocking handle has replaced `_source` or needs to. Finally, only its own loop can await it.
         """
         is_outdated = super()._needs_watch() or self._source is not self._handle._future or self._handle._needs_watch()
         return is_outdated or self._future.get_loop() is not asyncio.get_running_loop()
@@ -90,7 +90,7 @@ class ThreadedHandle(AsyncHandle[T]):
         """Create a future on the running event loop that follows the blocking handle's future."""
         source = self._source = self._handle.future()
         self._future = follow(source)
-        self._future_pid = os.getpid()
+        self._future_pid = os.getpid()  # A forked child must not use the future of its parent.
         if self._handle._runner.is_simulated:
             # A simulated cluster advances only while a caller blocks, so awaiting the future alone would never end.
             # `source.exception` serves only as a call that blocks until the task has finished.

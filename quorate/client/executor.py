@@ -80,12 +80,13 @@ class TaskFuture(Future[R]):
         return self.cancelled()
 
     def _complete(self, awaited: "Future[TaskInfo]") -> None:
-        """Resolve this future from that of the handle, which has the finished task or the error of the wait."""
+        """Resolve this future when the wait for its task has ended. `awaited` has the task or the wait's error."""
         # Resolving the future runs its callbacks. If one of them calls `shutdown`, that must not wait for this future.
         self._callback_thread = threading.get_ident()
         if (error := awaited.exception()) is None:
             self._update(awaited.result())
             return
+        # If this future has been cancelled, `concurrent.futures.wait` learns of that only through this call.
         self._leave_pending()
         with contextlib.suppress(InvalidStateError):  # `cancel` or `running` may have resolved the future already.
             self.set_exception(error)
@@ -214,7 +215,8 @@ class Executor(BaseExecutor):
         """
         with self._changed:
             self._is_open = False
-            # Submissions in progress must register their futures first. Those of a parent process never end here.
+            # Wait until the submissions in progress have added their futures to `_unfinished`. A forked child ignores
+            # the submissions and futures that it has inherited, because they finish only in the parent process.
             self._changed.wait_for(lambda: os.getpid() not in self._submitting_pids)
             unfinished = {future: self._unfinished[future] for future in _exclude_inherited(self._unfinished)}
         if cancel_futures:

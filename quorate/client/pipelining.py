@@ -80,9 +80,9 @@ class Pipeline:
 
     def __init__(self) -> None:
         self._owner: tuple[int, object] | None = None
-        """The process ID and the thread or asyncio task that entered the block. The ID is 0 after the block."""
+        """The process ID and the thread or asyncio task that entered the block. The process ID is 0 afterwards."""
         self._pending: deque[PendingTask] = deque()
-        """The tasks whose middleware has not been exited yet, oldest first. Some may already be settled."""
+        """The submitted tasks, oldest first. Each stays until its submission and all earlier ones have an outcome."""
         self._pending_bytes = 0
         self._failed_bytes = 0
         """The size of the requests in `_failures`. At `MAX_FAILED_BYTES`, the block accepts no more tasks."""
@@ -139,6 +139,12 @@ class Pipeline:
     async def submit_async(
         self, core: ClientCore, run: Callable[[Operation], Awaitable[None]], call: Call, request: Mapping[str, Any]
     ) -> PendingTask:
+        """Queue a task of an async client, after waiting for the oldest ones if too many are pending.
+
+        `core` belongs to the task's client and is not thread-safe, so it is used through `run` for an async operation,
+        and through `call` for a function that never waits. A block may use several clients, so each pending task is
+        awaited through its own `run`.
+        """
         while self._is_full():
             await self._pending[0].run(self._pending[0].wait)
         return self._add(core, run, call, request)
@@ -154,8 +160,9 @@ class Pipeline:
     ) -> PendingTask:
         """Enter the task's submit middleware, and pass the task to the client's sender.
 
-        `run` and `call` give access to the client's `core`, as described in `PendingTask`. Raise `PipelineError` if an
-        outage or too many rejections have stopped the block.
+        The middleware stays entered until the task's outcome is known. `run` runs an operation of the client, and
+        `call` safely calls a function that uses `core`, which is not thread-safe. Raise `PipelineError` if an outage or
+        too many rejections have stopped the block.
         """
         if self._is_stopped:
             raise PipelineError(self._failures)
@@ -164,7 +171,7 @@ class Pipeline:
         context = contextvars.copy_context()
         context.run(ACTIVE.set, None)  # A submission by the middleware itself is not pipelined.
         prepared = context.run(middleware.__enter__)
-        # Waiting for one handle also polls for its siblings, so start a new group once the current one is full.
+        # Siblings are handles whose results are fetched with one poll. Start a new group once the current one is full.
         if len(self._siblings) >= HANDLES_PER_POLL:
             self._siblings = []
         submission = prepared.to_submission()

@@ -25,7 +25,11 @@ class TypedPublished(Protocol[T_co]):
 async def read_value(
     core: ClientCore, task: str, published: TypedPublished[Any] | str, after: int | None, timeout_s: float | None
 ) -> PublishedValue[Any]:
-    """Read one published value as its declared type. See `Handle.read`."""
+    """Implement `Handle.read`: read one published value as its declared type, or untyped if `published` is a name.
+
+    With `after` or a timeout, first wait for a version above `after` or for the end of the workflow. A value that the
+    workflow has not published is returned as None with version 0.
+    """
     if isinstance(published, str):
         name = published
     elif hasattr(published, "decode"):

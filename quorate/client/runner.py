@@ -132,7 +132,8 @@ def _close(core: ClientCore, backend: BlockingBackend) -> None:
         try:
             await core.close()
         finally:
-            # `core.close` leaves the backend usable, because `release_at_exit` calls it too. This close is final.
+            # Forbid further requests. `core.close` does not, because `release_at_exit` also calls it, and the exit
+            # handlers that run after that may still use the client.
             backend.is_closed = True
 
     # In a forked child, this first gives up the parent's sessions, so that closing does not release the parent's locks.
@@ -145,9 +146,12 @@ def _close(core: ClientCore, backend: BlockingBackend) -> None:
 
 @atexit.register
 def release_at_exit() -> None:
-    """Release the locks and close the connections of all open clients. Later exit handlers can still use them."""
+    """Release the locks and close the connections of all open clients, when the process exits.
+
+    The clients are not marked as closed, so later exit handlers can still send requests with them.
+    """
     for core, backend in list(_open_cores.items()):
-        # A forked child must not release the locks of its parent.
+        # In a forked child, this makes the core forget the parent's locks, so that `close` does not release them.
         core.detect_fork()
         with contextlib.suppress(RuntimeError):  # some Python versions cannot start threads at this point
             backend.run(core.close())
@@ -179,7 +183,7 @@ def blocking(
 def iterating(
     method: Callable[Concatenate[Target, P], AsyncGenerator[T, None]],
 ) -> Callable[Concatenate[BlockingWrapper[Target], P], Iterator[T]]:
-    """Like `blocking`, for a method that returns an async iterator."""
+    """Turn a method that returns an async iterator into a `BlockingWrapper` method that returns a blocking one."""
 
     @functools.wraps(method)
     def call(self: BlockingWrapper[Target], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:

@@ -99,7 +99,7 @@ class Submission:
         `error` is the one that made the client stop sending the task, or None after a timeout or a cancellation.
         """
         if self.is_in_doubt:
-            # An earlier attempt may have created the task. Only a peer that has looked up the idempotency key can rule
+            # An earlier request may have created the task. Only a peer that has looked up the idempotency key can rule
             # that out. A revoked token, for example, is rejected before that lookup.
             if isinstance(error, RequestRejectedError) and ignores_earlier_attempts(error):
                 return OutcomeUnknownError(f"an earlier attempt may have succeeded; the retry was rejected: {error}")
@@ -251,7 +251,10 @@ class Batch:
                     submission.settle()
 
     def _on_outcome(self, line: AcceptedLineInfo | RejectedLineInfo) -> None:
-        """Record whether a task was accepted, permanently rejected, or has to be sent again."""
+        """Record whether a task was accepted, permanently rejected, or has to be sent again.
+
+        `line` is the peer's answer for one task, and `line.line` is the number of that task's line in the request.
+        """
         submission = self._unanswered.pop(line.line, None)
         if submission is None or submission.is_settled:  # A batch with refs also resends its settled tasks.
             return
@@ -263,7 +266,7 @@ class Batch:
         # A task can refer to an earlier task of the batch by its `ref`. If that task has to be sent again, this one may
         # have been rejected only for that reason, so even a permanent rejection is retried.
         may_depend_on_retry = self._has_refs and self._retryable
-        if line.status in UNKNOWN_STATUSES:
+        if line.status in UNKNOWN_STATUSES:  # The cluster may have accepted the task despite the error.
             submission.is_in_doubt = True
         elif is_permanent(error) and not may_depend_on_retry:
             submission.settle(error)
@@ -459,9 +462,9 @@ class Sender:
     async def _flush(self, lane: _Lane) -> None:
         """Send the next batch of a lane as soon as it is its turn, and settle all its submissions.
 
-        This is the lane's flusher only until it has taken its batch. It then starts a new flusher for the rest of the
-        queue. In a pipeline, a batch that fails for any reason other than a permanent rejection also fails all queued
-        tasks.
+        The background task that runs this method is the lane's flusher only until it has taken its batch. In an ordered
+        lane, which has pipelined tasks, it waits for the previous batch without a time limit. If its own batch fails
+        there for any reason other than a permanent rejection, all queued tasks fail too.
         """
         while lane.is_busy(now := self._backend.now()):
             lane.acknowledged.clear()

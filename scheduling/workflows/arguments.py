@@ -57,7 +57,11 @@ class Difference(NamedTuple):
 
 
 class CallArguments:
-    """The JSON arguments of a call. `converter` is that of the handler, unless the call has only its name."""
+    """The JSON arguments of a call, normalized and hashed for the comparison with a recorded fingerprint.
+
+    `converter` describes the handler's parameters and the records in them, and selects the part of `data` that a replay
+    must repeat. It is None if the caller knows only the handler's name, and all of `data` is then compared.
+    """
 
     def __init__(self, data: list[Any] | dict[str, Any], converter: Converter | None = None) -> None:
         self._converter = converter
@@ -99,9 +103,10 @@ class CallArguments:
     def identity(self) -> str:
         """The digest from which a call's ID is derived. A deploy that adds an optional field does not change it.
 
-        It omits the arguments that equal their defaults, and every field that has a default, whatever its value is. A
-        step is recorded only when it ends. If a crash interrupts it during such a deploy, it must still get the same
-        ID, which it may have used as an idempotency key.
+        A step is recorded only when it ends, so the journal lacks a step that a crash has interrupted. If that step
+        runs again after the deploy, it needs the same ID, because it may have used the ID as an idempotency key. The
+        digest therefore omits the arguments that equal their defaults. From the records in the other arguments, it
+        omits every field that has a default, whatever its value is.
 
         The digest is empty if the handler or step is declared with `compare_arguments=False`.
         """
@@ -206,8 +211,8 @@ class CallArguments:
             return True
         if not self._traits.optional:  # No field has a default, so no new field can explain the difference.
             return False
-        # If a recorded object had keys that were not declared fields, it was either a mapping, which keeps all its
-        # keys, or a model that allows extra fields, which loses its new ones. The fingerprint does not say which.
+        # A recorded object with undeclared keys was either a mapping or a model that allows extra fields. The
+        # fingerprint does not say which, so try both: first keep all its keys, and then remove its new fields.
         for has_extras in (False, True):
             old = self._remove_new_fields(data, name, recorded, has_extras)
             if _digest(old) == recorded.digests[name]:
@@ -222,8 +227,8 @@ class CallArguments:
         """
         codec = self._find_codec(name)
         try:
-            with restoring():
-                completed = normalize(codec.encode(codec.decode(old), False))
+            with restoring():  # Validators must neither reject nor change the value.
+                completed = normalize(codec.encode(codec.decode(old), references=False))
         except ConversionError:
             return False
         return self._has_only_defaults(data, old, completed)
@@ -265,8 +270,8 @@ class CallArguments:
         """Return whether the object `data` can be a recorded object with `keys`, plus new fields that have defaults."""
         unlisted_keys = data.keys() - keys
         if ALL in keys:
-            # The recorded object also had keys that were not fields, as a mapping does. `ALL` is a placeholder for
-            # those keys, so `data` must have at least one unlisted key, whatever its name is.
+            # A fingerprint lists only field names, and has `ALL` in place of any other keys, such as those of a
+            # mapping. The recorded object had such a key, so `data` needs at least one unlisted key, of any name.
             return bool(unlisted_keys) and all(key in data for key in keys if key != ALL)
         return unlisted_keys.issubset(self._traits.optional) and all(key in data for key in keys)
 
@@ -310,7 +315,7 @@ class FingerprintIndex:
     def __init__(self, calls: Iterable[tuple[TaskId, str]]) -> None:
         """Index pairs of a call and an encoded fingerprint, oldest first.
 
-        The *layout* of a fingerprint is all of it except the digests: the argument names, the fields and the lengths.
+        A layout consists of the argument names, the fields of the records and the lengths of the arrays.
         """
         self._layouts: dict[bytes, tuple[Fingerprint, dict[tuple[str, ...], str]]] = {}
         """For each layout, one fingerprint that has it, and every encoded fingerprint that has it, by its digests."""

@@ -56,7 +56,7 @@ class Messages:
         """The updates that the code has answered in this replay, by position."""
         self._task = task
         self._seed = b""
-        """An input from which `_identify_wait` derives the ID of each wait for a message."""
+        """The seed in the journal's `Started` entry, from which the ID of each wait for a message is derived."""
         self._entries = entries
         self._observations = observations
         self._write_buffer = write_buffer
@@ -66,7 +66,7 @@ class Messages:
         self._backlog_counts: Counter[str] = Counter()
         """How many messages at the front of each of these queues are from the backlog."""
         self._withdrawn: set[int] = set()
-        """The messages that a retried workflow no longer has. See `SignalsWithdrawn`."""
+        """The positions of the withdrawn signals, which a retried workflow skips."""
         self._arrivals: defaultdict[str, Trigger] = defaultdict(Trigger)
         """Fires with the next message of each name."""
         self._update_names: set[str] = set()
@@ -105,7 +105,7 @@ class Messages:
             self._arrivals.pop(name).fire(cursor)
 
     def rewind(self, raised: Raised, discarded_calls: Container[TaskId]) -> None:
-        """Apply a retry to the messages, before the code starts.
+        """Apply a manual retry to the messages, before the code starts. `raised` records the end that is retried.
 
         The code does not receive the messages that the cluster withdrew when the workflow ended, and it skips those
         that a discarded child has sent. The replies that were given after the retry point become *final*: their callers
@@ -119,7 +119,8 @@ class Messages:
                 # A child that the retry discards has sent this signal, and the child that replaces it will do so again.
                 case Signalled() if event.child in discarded_calls:
                     self._observations.ignore_signal(position)
-        for name, backlog in self._unread.items():  # Nothing has been delivered yet, so no other message is queued.
+        # Remove the withdrawn messages from the queues, which hold only the backlog until an entry is delivered.
+        for name, backlog in self._unread.items():
             self._unread[name] = deque([position for position in backlog if position not in self._withdrawn])
             self._backlog_counts[name] = len(self._unread[name])
 
@@ -227,7 +228,7 @@ class Messages:
         is_accepted = reply.rejection is None
         if recorded is None:
             self._write_buffer.add(reply)
-        # A final reply was given before a retry. Its caller has received it, so it stands whatever the code now does.
+        # `_final_replies` were given before a manual retry. Their callers have them, so the code may now differ.
         elif is_accepted != (recorded.rejection is None) and reply.position not in self._final_replies:
             instead = "replied to it" if is_accepted else "rejected it"
             raise DivergenceError(f"the journal has {self.describe_reply(recorded)}, but the code {instead}")

@@ -24,7 +24,10 @@ class Observations:
 
     def __init__(self, write: Callable[[Record], None]) -> None:
         self.skipped_signals: set[int] = set()
-        """The positions of the signals whose values did not convert, or whose sender a retry has discarded."""
+        """The positions of the signals that the body never receives.
+
+        Either the value could not be converted, or a manual retry has discarded the child that sent the signal.
+        """
         self.accepted_names: set[str] = set()
         """The names of the steps and tasks whose recorded calls match a request with any arguments.
 

@@ -44,7 +44,10 @@ def follows(origin: Origin | None, step_origin: Origin | None, step_number: int)
 
 
 def _descends_from(origin: Origin | None, ancestor: Origin, since: int) -> bool:
-    """Return whether `ancestor` has created `origin`, directly or not, at the request count `since` or later."""
+    """Return whether the branch `origin` is, or descends from, one that the branch `ancestor` has created.
+
+    Only the branches that were created at the request count `since` or later are considered.
+    """
     while origin is not None and origin.created_at >= since:
         if origin.creator is ancestor:
             return True

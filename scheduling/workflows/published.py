@@ -25,9 +25,10 @@ class ObsoleteNamesError(Exception):
 class Publications:
     """The values that one replay publishes, and the moments of those that earlier attempts have committed.
 
-    An *event* is here a value of `Replay.moment`. The *moment* of a value is finer, and identifies one call of `set`:
-    it adds how often the name has been set since the event, and `_corrections`, which breaks ties in favour of
-    corrected code. The moments of a name ascend, and are the same in every replay.
+    An *event* is here a value of `Replay.moment`: the cursor, and the number of timers that have fired since it moved.
+    The *moment* of a value identifies one call of `set`, and has four numbers: the two of the latest event, how often
+    the name has been set since that event, and `_corrections`, which breaks ties in favour of code that was fixed
+    before a manual retry. The moments of a name ascend, and are the same in every replay.
     """
 
     def __init__(self) -> None:

@@ -29,6 +29,7 @@ class RecordedCalls:
         self.discarded: set[TaskId] = set()
         """The calls that retries have discarded. See `Raised.discarded`."""
         self._observations = observations
+        """The journal's observations, which record the differences in arguments that an operator has accepted."""
         self._last_rounds: dict[TaskId, int] = {}
         """The highest `Called.round` of each call that has ever been recorded."""
         self._unmatched: defaultdict[tuple[str, str], dict[TaskId, Called]] = defaultdict(dict)
@@ -42,7 +43,7 @@ class RecordedCalls:
         self.cancelled: set[TaskId] = set()
         """The calls that have a `CallCancelled` entry. A retry removes those that it repeats."""
         self._unordered: set[TaskId] = set()
-        """The calls that the code may request later than before a retry, or not at all. See `Raised.unordered`."""
+        """The calls after the retry point that a manual retry has kept. The code may request them later, or never."""
 
     # --- Loading ---
 
@@ -82,8 +83,9 @@ class RecordedCalls:
     def rewind(self, raised: Raised, resume_timer: Callable[[Called], Called]) -> Set[TaskId]:
         """Apply a retry: forget the calls that it discards, and prepare those that it repeats. Return the latter.
 
-        A repeated call keeps its ID and gets the next round, which the journal lacks, so it is made again. A repeated
-        timer only gets a new due time from `resume_timer`.
+        `raised` is the journal's record of the failure, which lists these calls. A repeated call keeps its ID and gets
+        the next round. The journal has no record of that round, so the call is made again. A repeated timer only gets a
+        new due time from `resume_timer`.
         """
         self.discarded.update(raised.discarded)
         self._unordered.update(raised.unordered)
@@ -131,7 +133,8 @@ class RecordedCalls:
     def take_match(self, kind: CallKind, name: str, arguments: CallArguments) -> Called | None:
         """Remove and return the record of a request, or return None if the call is new.
 
-        If it matches only because an operator has accepted other arguments for its name, also record those arguments.
+        An operator who releases a diverged workflow can accept a name, so that its calls match with any arguments. If
+        the request matches only for that reason, the fingerprint of its new arguments is added to the journal.
         """
         record = self._find_match(kind, name, arguments)
         if record is None:
@@ -151,8 +154,9 @@ class RecordedCalls:
         unmatched = self._unmatched["timer", "timer"]
         if call in unmatched:
             return unmatched.pop(call)
-        # A manual retry runs a failed saga again with new timers. `_unordered` has the other calls that followed the
-        # retry point, such as the timer of a parallel branch. A new timer must not take that one's past due time.
+        # `_unordered` has the calls that a manual retry has kept although they followed the retry point, such as the
+        # timer of a parallel branch. They are skipped, because a new timer of the retried code would otherwise take
+        # such a record, whose due time may have passed, and fire too early.
         oldest = next((each for each in unmatched if each not in self._unordered), None)
         return None if oldest is None else unmatched.pop(oldest)
 

@@ -117,7 +117,8 @@ class Replay:
                 case Patched():
                     self._patches[event.name] = True
                 case Replied():
-                    # Like a call, the answer to an update counts as a request of the code.
+                    # The code must repeat its answer to an update, as it must repeat a call. The check for divergence
+                    # covers the entries before the position `_requests_end`.
                     self._requests_end = len(self.entries)
                     self.messages.load_reply(event)
                 case Retried():
@@ -126,6 +127,7 @@ class Replay:
                     self.messages.load_from_backlog(event.name, len(self.entries) - 1)
 
     def _load_start(self, started: Started) -> None:
+        """Load the `Started` entry. From its seed, every replay derives the same IDs and random values."""
         self.started = started
         self.runtime = started.runtime
         self.calls.on_started(started.seed)
@@ -136,7 +138,8 @@ class Replay:
         """Index the record of a call, or of a wait for a signal.
 
         If the code has already requested the call, this execution has written the record itself and is reading it back.
-        Otherwise, an earlier attempt has written it, and it waits for the code to make a matching request.
+        Otherwise, an earlier attempt has written the record, which is kept until the code makes a matching request.
+        In both cases, `_requests_end` moves past the record, so that the check for divergence covers it.
         """
         self._requests_end = len(self.entries)
         if record.kind == "signal":
@@ -158,7 +161,8 @@ class Replay:
         assert isinstance(raised, Raised)
         self.sagas.rewind(raised)
         self.timers.rewind(self.entries, retried_ms)
-        repeated = self.recorded.rewind(raised, partial(self.timers.resume, failed_ms=failure.at_ms))
+        # `resume` postpones each repeated timer, so that the time between the failure and the retry does not count.
+        repeated = self.recorded.rewind(raised, resume_timer=partial(self.timers.resume, failed_ms=failure.at_ms))
         self.messages.rewind(raised, self.recorded.discarded)
 
         undone = {*repeated, *raised.discarded}
@@ -168,6 +172,7 @@ class Replay:
         # corrections breaks this tie in favor of the new value.
         if undone.isdisjoint(failed):
             self.publications.count_correction()
+        # The `unordered` calls follow the retry point and keep their outcomes, but the code need not make them again.
         self._replace_with_ticks(undone, set(raised.unordered))
 
     def _replace_with_ticks(self, undone: Collection[TaskId], unordered: Collection[TaskId]) -> None:
@@ -241,20 +246,21 @@ class Replay:
         if self.cursor == len(self.entries):
             return False
         entry = self.entries[self.cursor]
+        # The entry's time affects the code even if a timer fires first, so `position` counts it before the cursor does.
         self.position = self.cursor + 1
         self.timers.set_clock(entry.at_ms)
         if self.timers.is_due(self.timers.now_ms):  # A timer fires before the first entry that reaches its time.
             self._events_since_entry += 1
             self.calls.on_due(self.timers.take_due(), self.position)
             return True
-        self._check_requested(entry, "blocked")
+        self._check_requested(entry, "blocked")  # A divergence error would say "but the code blocked".
         self.cursor += 1
         self._events_since_entry = 0
         self._deliver(self.cursor - 1)
         return True
 
     def _deliver(self, position: int) -> None:
-        """Let the code see one entry. The kinds that are missing here have had their whole effect when loaded."""
+        """Let the code see one entry. An entry that matches no case needs no action beyond being loaded."""
         entry = self.entries[position]
         match event := entry.event:
             case Ended() if (call := self.calls.by_id.get(event.call)) is not None:
@@ -268,12 +274,15 @@ class Replay:
                 self._requests_at_cancellation = self.calls.request_count
                 self.cancellation.fire(self.cursor)
             case Released():
+                # An operator has released the held workflow, so the code that waits for that may continue.
                 release = self.release
                 self.release = Trigger()  # A trigger fires only once, so the next release needs its own.
                 release.fire(self.cursor)
             case TimedOut():
+                # One step or a whole attempt has timed out. Mark the steps whose tries this may have ended.
                 self.calls.on_timed_out(event)
             case Retried():
+                # The ended workflow has been retried, so the earlier timeouts of its steps no longer count.
                 self.timers.on_retry_delivered(entry.at_ms)
                 self.calls.clear_timeouts()
 
@@ -312,7 +321,8 @@ class Replay:
     def is_skip(self, release: Trigger) -> bool:
         """Return whether the operator has asked to skip a failed compensation, instead of repeating it.
 
-        `release` is a former value of `self.release` that has fired. Its position is just after the `Released` entry.
+        The operator makes this choice when releasing the held workflow, and a `Released` entry records it. `release` is
+        the trigger that this entry has fired, so `release.position` is just after the entry.
         """
         event = self.entries[release.position - 1].event
         return isinstance(event, Released) and event.skip
@@ -345,11 +355,14 @@ class Replay:
         if not isinstance(event, Called):
             return False
         if event.kind == "signal":
-            return not self.messages.has_begun_wait(event.call)
+            return not self.messages.has_begun_wait(event.call)  # The entry records a wait for a signal.
         return not self.calls.has_requested(event)
 
     def _check_requested(self, entry: JournalEntry, how: str) -> None:
-        """Raise `DivergenceError` if the code has omitted an entry. `how` says what it did, such as "returned"."""
+        """Raise `DivergenceError` if `entry` records a call, wait or reply that the code has not repeated.
+
+        `how` tells the reader of the error what the code did instead, such as "returned" or "blocked".
+        """
         if not self._is_unrequested(entry):
             return
         if isinstance(entry.event, Replied):
@@ -367,12 +380,12 @@ class Replay:
         return any(isinstance(entry.event, Retried) for entry in self.entries[self.cursor :])
 
     def check_first_read(self, name: str) -> None:
-        """Check that the code may read a value of a signal which no attempt has read.
+        """Check for a divergence before the code reads a value of the signal `name` that no earlier attempt has read.
 
-        Suppose that the old code made call A and then read the signal, and that a deploy adds another read before A.
-        The new read would take the value that was meant for the later one. The evidence is that the journal still has a
-        call, wait or reply that the code has not repeated, so an earlier attempt has passed this place. That proves
-        nothing if a retry follows, because the code may take another path after a retry.
+        If the journal has a later call, wait or reply that the code has not repeated, an earlier attempt passed this
+        place without the read. For example, a deploy has added the read, which would take a value that was meant for a
+        later one. The check is skipped if the remaining entries include a manual retry, because the code may then take
+        another path than the attempt that failed.
 
         Raises:
             DivergenceError: An earlier attempt went on from here without reading the value.
@@ -389,8 +402,9 @@ class Replay:
         that the earlier attempts have processed.
         """
         if name not in self._patches:
-            # Old code has passed this place if an earlier attempt has processed the journal at least up to here. If a
-            # manual retry follows, `seen` proves nothing, because it includes the path that failed.
+            # `position` counts the entries that have affected the code so far. If an earlier attempt has processed at
+            # least as many, old code has passed this place. If a manual retry comes later in the journal, `seen` proves
+            # nothing, because it includes the path that failed.
             was_passed = self.position <= seen and not self._has_later_retry()
             # A later call, wait or reply that the code has not repeated yet also proves that old code has been here.
             has_later_calls = any(map(self._is_unrequested, self.entries[self.cursor :]))

@@ -56,7 +56,7 @@ class RequestedCalls:
         self._postpone = postpone
         """Makes the replay deliver the entry at a position when the code next waits. See `_early_outcomes`."""
         self._occurrences: Counter[str] = Counter()
-        """For each sequence of IDs, the first number that may still be unused."""
+        """Equal calls are numbered to give them distinct IDs. This has the first number to try for each such group."""
         self._early_outcomes: dict[TaskId, int] = {}
         """The position of each outcome that the cursor has passed before the code requested its call."""
         self._children_without_result: dict[TaskId, Call] = {}
@@ -96,11 +96,12 @@ class RequestedCalls:
         A timer that the journal already has keeps its recorded ID and time, even if a deploy has changed its duration.
         """
         line = line[-TEXT_MAX:]
-        # The ID depends on the requested time. Only the record gets the later time that applies after a manual retry.
         call_id = self._derive_id(f"timer/{due_ms}")
-        record = self._recorded.take_timer(call_id)
+        record = self._recorded.take_timer(call_id)  # If no timer has this ID, the oldest unmatched one may be taken.
         if record is not None:
             return self._add(Call(replace(record, line=line)))
+        # After a manual retry, the workflow's clock may still show the time before the failure. `adjust_due_time` then
+        # makes the new timer count from the retry, so that it does not fire at once. Its ID is not affected.
         record = Called(call_id, "timer", "timer", line=line, due_ms=self._timers.adjust_due_time(due_ms))
         return self._add(Call(record))
 
@@ -134,7 +135,7 @@ class RequestedCalls:
             self.queued_steps[record.call] = call  # If the journal has its outcome, `end` removes it before it starts.
         elif record.kind == "task" and record.call not in self._recorded.succeeded:
             self._children_without_result[record.call] = call
-        # After a retry, the code may request a call whose outcome the replay has already passed.
+        # After a retry, the cursor may already have passed the call's outcome. Deliver it when the code next waits.
         if record.call in self._early_outcomes:
             self._postpone(self._early_outcomes.pop(record.call))
         if self._recorded.has_current_round(call):
@@ -155,8 +156,8 @@ class RequestedCalls:
     def cancel(self, call: Call) -> None:
         """Cancel a call. A task or step still ends through an `Ended` entry, which may be a success.
 
-        The call also counts as observed, because the code that follows may rely on the cancellation. A call that has
-        already ended or been cancelled is left as it is.
+        The code that follows may rely on the cancellation, so `observe` notes this place for a manual retry. A call
+        that has already ended or been cancelled is left as it is.
         """
         if call.has_fired or call.is_cancelled:
             return
@@ -166,8 +167,8 @@ class RequestedCalls:
         if call.record.kind == "step" and call.tries:
             self.queued_steps[call.id] = call
             return
-        # The record makes the cluster cancel a submitted child, and shows readers that a timer is not pending. A step
-        # or a queued child needs none, because the driver ends it itself.
+        # A `CallCancelled` record makes the cluster cancel a submitted child, and shows readers of the journal that a
+        # timer is not pending. A step or a child that is not submitted yet needs none, because the driver ends it.
         needs_record = call.record.kind == "timer" or call.id in self._recorded.unfinished_children
         if needs_record and call.id not in self._recorded.cancelled:
             self._write_buffer.add(CallCancelled(call.id))
@@ -202,6 +203,7 @@ class RequestedCalls:
         """Handle a call whose time has come: fire a timer, or queue a step whose delay before a retry is over.
 
         A timer has no outcome that the code could read later, so it counts as observed as soon as it fires.
+        `position` is the place in the journal at which it fires.
         """
         if call.record.kind == "timer":
             self.observe(call)
@@ -334,9 +336,9 @@ class RequestedCalls:
     def find_missing_child(self) -> Ended | None:
         """Return the rejection of a child that must fail the workflow although its code has returned, or None.
 
-        A rejected child is one that the cluster did not create. The workflow fails if the code has never read that
-        error, because it would otherwise succeed without a part of its work. If the child has exceeded a limit, the
-        workflow fails even if the code has caught the error. A child that the code has cancelled never counts.
+        A rejected child was never created, so the workflow would otherwise succeed without a part of its work. The
+        code can accept that by cancelling the child or by reading its error. Reading the error is not enough if the
+        child has exceeded a limit, such as `limits.args_bytes`.
         """
         for ended in self._recorded.rejections.values():
             call = self.by_id.get(ended.call)

@@ -7,7 +7,7 @@ has compensated since then, or else the error itself.
 | Call | In the retry |
 |---|---|
 | Made after the error by code that handles it | It is *discarded*, so a new call takes its place. |
-| In such a saga | It is discarded too, unless it has failed at the end of the saga and has no compensation. |
+| In such a saga | It is discarded too, unless it ends the saga without a result and without a compensation. |
 | A timer that was started after the error | It is discarded too. |
 | Any other call without a result, unless the code had acted on that before the error | It is *repeated* with its ID. |
 | The rest | It keeps its outcome. |
@@ -67,6 +67,7 @@ class SagaBlock:
             return []  # An operator has skipped a compensation, and may not have undone its call by hand.
         # `paired` assumes that the code registers each compensation before its call. Code such as
         # `reserve(); undo(release); charge()` does the opposite, so `release` is wrongly paired with `charge`.
+        # Such code is recognized by its first call, here `reserve`, which stays unpaired.
         first_call = next((call for call in self.calls if call.record.can_take_effect), None)
         registers_compensations_first = first_call in self.paired
         return self.paired if registers_compensations_first else []

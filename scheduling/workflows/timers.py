@@ -29,7 +29,7 @@ class Timers:
         """The due time, a number that breaks ties, and the call. A cancelled call stays until it reaches the top."""
         self._numbers = itertools.count()
         self._pending_retry_ms = 0
-        """The time of the workflow's latest manual retry, or 0 unless its entry is loaded but not yet delivered."""
+        """The time of the latest manual retry while its entry is loaded but not yet delivered. Otherwise, it is 0."""
         self._started_ms: dict[TaskId, int] = {}
         """When each recorded timer has started, plus the time for which retries have paused it."""
 
@@ -83,8 +83,9 @@ class Timers:
     # --- Retries of the workflow ---
 
     def rewind(self, entries: Iterable[JournalEntry], retried_ms: int) -> None:
-        """Note the time of a retry and when each recorded timer started, which `resume` needs.
+        """Note the time of a manual retry, and when each timer in the journal started.
 
+        `resume` uses these times to postpone the timers that the retry repeats.
         `entries` is the journal up to the `Retried` entry that has just been loaded.
         """
         self._pending_retry_ms = retried_ms

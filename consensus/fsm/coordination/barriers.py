@@ -169,7 +169,7 @@ def _add_arrival(
     store.barriers.arrivals.put(
         record_from(party, BarrierArrival, number=number, keys=keys, generation=generation.number, since=now)
     )
-    _adjust_parties(store, generation, 1)
+    _adjust_parties(store, generation, present=1)
 
 
 def _adjust_parties(store: Store, generation: BarrierGeneration, present: int, lost: int = 0) -> None:
@@ -225,7 +225,10 @@ def _open_exit(store: Store, entered: BarrierGeneration) -> None:
 
 
 def _end(store: Store, generation: BarrierGeneration, state: GenerationState, detail: Detail = "") -> None:
-    """End a generation for all its parties. If they have entered a double barrier, start its exit phase."""
+    """End a generation for all its parties, and set the timer for the retention of its record.
+
+    If an entry phase passes with at least one party that is not lost, the exit phase starts for those parties.
+    """
     is_entry = generation.style == "double" and not generation.entry_generation
     opens_exit = state == "passed" and is_entry and generation.present > 0
     # An `until` of 0 would mean that there is no timer.

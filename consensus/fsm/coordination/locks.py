@@ -58,7 +58,8 @@ def acquire(store: Store, command: Acquire) -> Done:
     now = store.now
     if (known := _find_ticket(store, command, name)) is not None:
         return _reacquire(store, command, known)
-    # The priority is inherited before validation, so that deadlock detection sees the actual queue position.
+    # The request inherits the highest priority of those who wait for the owner's other locks. This precedes
+    # `_validate`, whose deadlock detection must see the request's actual position in the queue.
     inherited = inherited_priority(store, (command.lease, command.owner))
     # In a token ring, `priority` is the position of the member, which must not change.
     if inherited > command.priority and command.kind != RING:
@@ -87,12 +88,14 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
     """Handle a request from an owner that already holds or waits for the lock: a retry or a reentrant acquire."""
     if ticket.is_revoked:
         raise Rejection("not_held.revoked", field="owner", kind=ticket.kind, name=ticket.name)
-    if command.key in ticket.keys:  # This is a retry. Only the first request is stored and can be compared.
+    # A known idempotency key means a retry. The ticket has the parameters of only its first request to compare with.
+    if command.key in ticket.keys:
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
             raise Rejection("key_reused", field="Idempotency-Key")
         return result_of(store, ticket)
     # Only a single lock that is already held, without a hold limit, can be acquired again.
     is_waiting = not ticket.fence
+    # `ticket.first` identifies the request that created the ticket. `by_request` has only requests for several locks.
     involves_several_locks = ticket.first in store.locks.index.by_request or len(command.names) > 1
     if is_waiting or ticket.hold_ms or involves_several_locks:
         raise Rejection("request_pending", field="owner", owner=command.owner or command.lease, name=ticket.name)
@@ -123,7 +126,8 @@ def waiting_request(store: Store, command: Acquire) -> int:
 def _is_same_request(store: Store, command: Acquire, ticket: LockTicket) -> bool:
     """Return whether a command asks for the same locks and permits as the request that created a ticket.
 
-    The request's names are those of its existing tickets, followed by those that it has yet to request.
+    A request acquires its locks in order, and has a ticket for each one that it has reached. `first` is the request's
+    ID, and `remaining` names the locks after a ticket. `share` is the number of permits, or 0 for an exclusive lock.
     """
     tickets = tickets_of(store, ticket.first)
     names = (*[other.name for other in tickets], *tickets[-1].remaining)
@@ -135,7 +139,7 @@ def _validate(store: Store, command: Acquire) -> None:
     count = len(command.names)
     if len(set(command.names)) < count:
         raise Rejection("malformed.duplicate_names", field="names")
-    if command.hold_ms and count > 1:
+    if command.hold_ms and count > 1:  # Only a request for a single lock may have a maximum hold time.
         raise Rejection("malformed.hold_limit", field="names")
     # This limit is only for attempts. Their leases are named "<task>.<fence>", and a client session ID has no dot.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) + count > MAX_PER_ATTEMPT:
@@ -155,7 +159,7 @@ def _validate(store: Store, command: Acquire) -> None:
 
 
 def _validate_name(store: Store, command: Acquire, address: Address) -> None:
-    """Reject a request that cannot take or wait for one of its locks."""
+    """Reject a request if it can neither take nor wait for the lock at `address`, which is one of those it names."""
     kind, _, name = address
     # A request for several locks must not include one that its owner already holds or waits for. `acquire` has already
     # handled a ticket for the first lock, as a retry or a reentrant acquisition.
@@ -168,7 +172,7 @@ def _validate_name(store: Store, command: Acquire, address: Address) -> None:
     if command.share > command.limit:
         raise Rejection("too_many_permits", field="permits", count=command.share, limit=command.limit)
     if not command.wait_ms and not is_free_for(store, address, command.share, command.priority):
-        if holders := [_holder_name(store, ticket) for ticket in holders_of(store, address, 3)]:
+        if holders := [_holder_name(store, ticket) for ticket in holders_of(store, address, limit=3)]:
             raise Rejection("held", kind=kind, name=name, holders=", ".join(holders))
         # Nobody holds the lock, but it is not free yet, as in the delay after a holder has lost its lease.
         raise Rejection("held.delayed", kind=kind, name=name)
@@ -200,12 +204,17 @@ def _give_up(store: Store, ticket: LockTicket, key: str) -> bool:
         store.locks.tickets.touch(ticket.number)
         ticket.keys = [other for other in ticket.keys if other != key]
         return False
+    # A ticket with a fencing token holds the lock, and one without is still waiting for it.
     remove_ticket(store, ticket, "released" if ticket.fence else "abandoned")
     return True
 
 
 def withdraw(store: Store, command: Withdraw) -> Done:
-    """Cancel an owner's requests, whether or not they were granted. Return the numbers of the removed tickets."""
+    """Cancel an owner's requests, whether or not they were granted. Return the numbers of the removed tickets.
+
+    If `command.key` is set, only the request with that idempotency key is cancelled. Its ticket stays if the owner has
+    other, reentrant acquisitions of the lock.
+    """
     tickets = [ticket for name in command.names for ticket in _tickets_to_withdraw(store, command, name)]
     removed = []
     for ticket in tickets:
@@ -280,7 +289,8 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
     """Return the ticket with which the command's owner holds a lock, or reject the command."""
     address = (command.kind, command.namespace, command.name)
     party = (command.lease, command.owner)
-    # The owner's tickets only shorten the search, so `find_holder` may still return the ticket of another owner.
+    # `find_holder` looks for the fencing token among the lock's holders or the owner's tickets, whichever are fewer.
+    # It may therefore return the ticket of another owner.
     ticket = find_holder(store, address, command.fence, store.locks.index.parties.get(party, []))
     if ticket is not None and ticket.party == party:
         return ticket

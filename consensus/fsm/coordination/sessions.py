@@ -102,9 +102,10 @@ def close_session(store: Store, command: CloseClientSession) -> None:
 
 
 def expire(store: Store, expiry: Expiry) -> None:
-    """Apply what the leader's timers have decided about client sessions and revoked locks.
+    """End the client sessions and revoked locks that the leader has found expired, and mark the silent sessions.
 
-    A session that has missed keepalives but has not expired is marked as silent, with the rest of its TTL.
+    A *silent* session has missed keepalives, but has not expired yet. The rest of its TTL is stored, so that a new
+    leader continues the countdown instead of restarting it.
     """
     for reference in expiry.clients:
         if (session := _find_unchanged(store, reference)) is not None:
@@ -115,8 +116,8 @@ def expire(store: Store, expiry: Expiry) -> None:
             session.silent_at = store.now.elapsed
             session.left_ms = silence.left_ms
             store.output.changed_clients.append(session.id)
-    # These holders have not released their revoked locks within a lease period, although they still renew their
-    # sessions. `remove_ticket` reports the release of a revoked lock as `broken`.
+    # An operator has revoked these locks, and their holders have not released them within a lease period, so the
+    # cluster does it for them. For a revoked lock, `remove_ticket` reports "released" as "broken".
     for number in expiry.revoked:
         if (ticket := store.locks.tickets.records.get(number)) is not None and ticket.is_revoked:
             remove_ticket(store, ticket, "released")
@@ -154,7 +155,7 @@ def release_attempt_locks(store: Store, lease: str) -> None:
 
 
 def remove_orphan(store: Store, number: int) -> None:
-    """Remove a lock holder, lock waiter or barrier arrival whose lease has ended."""
+    """Remove the barrier arrival or lock ticket that has this `number`, because its lease has ended."""
     if number in store.barriers.arrivals.records:
         remove_party(store, store.barriers.arrivals.records[number])
         return

@@ -73,12 +73,12 @@ def close(store: Store, command: CloseVote) -> Done:
 
 
 def _decide_if_clear(store: Store, vote: VoteRecord, *, is_over: bool) -> None:
-    """Decide a vote if the missing choices cannot change its result, or in any case if it `is_over`."""
+    """Decide a vote if the missing ballots cannot change its result, or if it `is_over` (closed or timed out)."""
     tally = vote.tally
     decision = decide_vote(vote.rule, vote.quorum, tally, is_over=is_over)
     if decision is None:
-        return
-    if decision == "undecided":  # The vote has ended without its quorum. None above means that it stays open.
+        return  # The vote stays open.
+    if decision == "undecided":  # The vote has ended without reaching `vote.quorum`.
         detail = coded(
             "vote.tally_below_quorum",
             yes=tally.yes,

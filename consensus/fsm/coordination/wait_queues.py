@@ -59,9 +59,9 @@ def is_free_for(store: Store, address: Address, share: int, priority: int) -> bo
     if primitive.delayed_until:  # A holder that has lost its lease may still be using the lock.
         return False
     if not store.locks.index.is_in_use(address):
-        return True  # The request may set another number of permits.
+        return True  # A request for an unused lock sets its number of permits, so the old number does not matter.
     waiters = store.locks.index.waiters.get(address)
-    # A request overtakes waiters only with a higher priority. In a ring, that field is a position instead.
+    # A request overtakes waiters only with a higher priority. In a token ring, `priority` holds a position instead.
     is_first = waiters is None or (primitive.kind != RING and priority > _highest_priority(waiters))
     return is_first and _fits(store, primitive, share)
 
@@ -131,7 +131,8 @@ def grant(store: Store, ticket: LockTicket) -> None:
         # Without a hold limit, `until` keeps the timeout of the wait, which the index of timeouts now ignores.
         if ticket.hold_ms:
             ticket.until = store.now.elapsed + ticket.hold_ms
-    if ticket.kind == RING:  # The next turn is counted from this member, whose `priority` is its position.
+    # The members of a token ring hold the lock in turn, ordered by `priority`. The next turn starts after this member.
+    if ticket.kind == RING:
         store.locks.primitives.touch(ticket.address)
         store.locks.primitives.records[ticket.address].ring_position = ticket.priority
     refresh(store, ticket.address)
@@ -150,7 +151,8 @@ def grant_next(store: Store, primitive: Primitive) -> None:
 def _acquire_next(store: Store, ticket: LockTicket) -> None:
     """Request the next lock of a multi-lock request while keeping those already granted.
 
-    If that would duplicate another request of the owner or cause a deadlock, the whole request is removed.
+    `ticket` holds the lock that was just granted. If a ticket for the next lock would duplicate another request of the
+    owner or cause a deadlock, the whole request is removed.
     """
     name = ticket.remaining[0]
     remaining = ticket.remaining[1:]
@@ -223,7 +225,8 @@ def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> 
         detail = "" if primitive.broken is None else primitive.broken.reason
     emit(store, kind, ticket, detail)
     if ticket.fence and ticket.delay_ms and kind == "lost":
-        # A holder that has lost its lease may not know it yet, so the lock stays unavailable for a while.
+        # A ticket with a fencing token is a holder. It may not know yet that it has lost its lease, so the lock stays
+        # unavailable for `delay_ms`.
         with store.locks.primitives.edit(primitive):
             primitive.delayed_until = max(primitive.delayed_until, store.now.elapsed + ticket.delay_ms)
     close_if_idle(store, primitive)
@@ -234,7 +237,7 @@ def close_if_idle(store: Store, primitive: Primitive) -> None:
     """Delete a lock's record if it is unused, and recheck whether a waiter can acquire the lock.
 
     The record is in use while the lock has holders or waiters, is temporarily unavailable because a holder lost its
-    lease, or has an audit record of a forced release.
+    lease (`delayed_until`), or has an audit record of a forced release (`broken`).
     """
     if not (store.locks.index.is_in_use(primitive.address) or primitive.delayed_until or primitive.broken):
         store.locks.primitives.drop(primitive.address)
@@ -249,15 +252,17 @@ def refresh(store: Store, address: Address) -> None:
 def describe_deadlock(store: Store, party: Party, address: Address, taken: Sequence[Address] = ()) -> str:
     """Describe the deadlock that would result if the owner `party` waited for the lock at `address`.
 
+    Return "" if there would be no deadlock. `taken` lists the locks that the request acquires before it starts to wait.
+
     In the description, an arrow leads from each owner to the lock that it waits for, and from there to its holder.
-    Return "" if there would be none. `taken` lists the locks that the request acquires before it starts to wait.
-    The description is visible in the namespace of `address`, so it omits the waits in other namespaces.
+    The description is visible in the namespace of `address`, so it shows "..." for a wait in another namespace.
     """
     if party not in store.locks.index.parties and not taken:
         return ""  # A party that holds nothing cannot be part of a cycle.
     _, requester_namespace, _ = address
 
     def waits_of(other: Party) -> list[WaitEdge[Party]]:
+        """List an owner's waits, which are its tickets that have no fencing token yet."""
         tickets = [store.locks.tickets.records[number] for number in store.locks.index.parties.get(other, ())]
         return [wait_at(ticket.address) for ticket in tickets if not ticket.fence]
 
@@ -301,6 +306,7 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
     visits_left = MAX_INHERITANCE_VISITS
     for waiter in boosted:  # Breadth-first search: the list grows during iteration.
         for holder in holders_of(store, waiter.address, MAX_INHERITANCE_VISITS):
+            # Visit every ticket of the holder's owner (its `party`). A ticket without a fencing token is waiting.
             for number in list(store.locks.index.parties[holder.party]):
                 if not visits_left:
                     return

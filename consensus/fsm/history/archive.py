@@ -79,16 +79,16 @@ def find_recent(store: Store, name: str) -> ArchivedRecord | None:
 
 
 def expire_recent(store: Store, timer: tuple[int, int]) -> None:
-    """Remove a record from the replicated state. From now on, only a search of the history finds it.
+    """Remove a named record from the replicated state. From now on, only a search of the history finds it.
 
-    `timer` is an item of `recent_expiry`. The removal is postponed while a staged task has the record's idempotency
-    key.
+    `timer` is the record's item in the index `recent_expiry`. The removal is postponed while the record's name is the
+    idempotency key of a staged task, which is a task that has been committed but does not exist yet.
     """
     _, end_seq = timer
     recent_records = store.history.recent_records
     recent = recent_records.records[end_seq]
     if recent.row.name in store.staging.index.keys:
-        # A staged task has this idempotency key. Housekeeping will create that task, and cannot search the history.
+        # Housekeeping will create the staged task, and cannot search the history for its key.
         recent_records.put(msgspec.structs.replace(recent, until_elapsed=removal_time(store)))
         return
     recent_records.drop(end_seq)
@@ -124,7 +124,7 @@ def save(store: Store, task: Task, dependencies: list[FinishedDependency]) -> li
     archive = TaskArchive(workflow, chunks, checkpoints, dependencies)
     data = encode(archive)
     task.archive = _add_parts(store, task, data)
-    # The journal and the checkpoints are still in their tables, so they serve as a copy until that expires.
+    # The journal and the checkpoints stay in the replicated state for a short time. `ArchiveCopy` records until when.
     copy = ArchiveCopy(task.id, task.archive.first_seq, removal_time(store), len(data), dependencies=dependencies)
     store.history.archive_copies.put(copy)
     # A journal can be large, so it is searched only in a cluster that has blobs.
@@ -236,7 +236,7 @@ def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -
     """Return whether a record and its chunks agree, and describe a workflow that has ended.
 
     The archive comes from a command, so this checks what other code assumes: that the chunks are consecutive, that the
-    record's totals match them, and that the record refers to no children or backlog.
+    record's totals match them, and that the workflow is not suspended and has no children or backlog.
     """
     length = 0
     for number, chunk in enumerate(chunks):
@@ -253,7 +253,11 @@ def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -
 
 
 def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:
-    """Store a complete copy with the archive's dependency results, and put back the journal and the checkpoints."""
+    """Put a task's archive back into the replicated state.
+
+    The journal (a workflow record and its chunks of entries) and the checkpoints return to their own tables. `copy` is
+    the record that tracks the restored archive, and it holds the dependency results itself.
+    """
     copy.dependencies = archive.dependencies
     store.history.archive_copies.put(copy)
     if archive.workflow is not None:
@@ -277,11 +281,11 @@ def keep_copy(store: Store, task: TaskId) -> None:
 
 def revive(store: Store, task: Task) -> None:
     """Delete the archive of a task that runs again. Its journal and checkpoints stay, if they were restored."""
-    # `drop_copy` deletes a partial or outdated copy with all its data. Of a complete copy, only the `ArchiveCopy`
-    # record is deleted, so that its journal and checkpoints become those of the unfinished task.
     if find_copy(store, task) is None:
+        # The replicated state has no complete copy of the archive. Delete a partial or outdated one with all its data.
         drop_copy(store, task.id)
     else:
+        # Delete only the `ArchiveCopy` record, so that the task takes over the copy's journal and checkpoints.
         store.history.archive_copies.drop(task.id)
     if (checkpoints := store.checkpoints.records.get(task.id)) is not None:
         with store.checkpoints.edit(checkpoints):

@@ -136,16 +136,16 @@ def current_age(store: Store) -> int:
 
 
 def find_floor(store: Store, age: int) -> RetentionFloor:
-    """Return the floor of the history, which tells the expired rows from the retained ones.
+    """Return the floor of the history: the thresholds at or below which a row has expired.
 
-    A row has expired if its `ended_age` is at most the floor's age for its pool, or if a lack of capacity has raised
-    the floor of its share to its `end_seq`. `age` is the cluster's age without the downtime that a clock correction has
-    disproved, as `current_age` returns it.
+    Each pool has a threshold for `ended_age`, which trails `age` by the pool's retention period. Each share has one for
+    `end_seq`, which rises when a full pool expires rows early. `age` is the present time on the scale of `ended_age`,
+    as `current_age` returns it.
     """
-    # The `*_kept_from` fields have the lowest `ended_age` that had not expired when the limits last changed. The floor
-    # never falls below the age before that, so a longer retention period does not bring back expired rows.
+    # The `*_kept_from` fields have the lowest `ended_age` that had not expired when the limits last changed. All lower
+    # ages stay expired, so a longer retention period does not bring back expired rows.
     history_age = max(age - store.bounds.history_ms, store.now.history_kept_from - 1)
-    failure_age = max(age - retention_ms(store, True), store.now.failures_kept_from - 1)
+    failure_age = max(age - retention_ms(store, is_failure=True), store.now.failures_kept_from - 1)
     return RetentionFloor(history_age, failure_age, store.history.index.floors)
 
 
@@ -186,10 +186,12 @@ def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
 
 
 def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int | None:
-    """Return when an idle cluster needs a log entry to expire a block, or None if that can wait for new rows.
+    """Return when an idle cluster needs a log entry to expire a block, or None if a later entry will do.
 
-    Expiry cannot wait if the health report would keep warning about expired rows. That applies to any failure, because
-    the report counts its unread signals. It applies to other (ordinary) rows only while their pool is almost full.
+    `timer` identifies the oldest block of a share, and `is_failure` selects the pool. The block must expire on time if
+    the health report could otherwise keep warning about its rows. That is always so in the pool of failures, because
+    the report counts the unread signals of failed tasks. In the other (ordinary) pool, it is so only while that pool
+    is almost full.
     """
     ordinary = store.history.index.ordinary
     bounds = store.bounds
@@ -287,6 +289,7 @@ def enforce_limits(store: Store) -> None:
     ordinary = store.history.index.ordinary
     failures = store.history.index.failures
     bounds = store.bounds
+    # The key of a share is `(is_failure, namespace)`. The last argument names the limit that was exceeded.
     while ordinary.tasks > bounds.history_rows and (namespace := ordinary.by_tasks.find_largest()) is not None:
         _evict_block(store, store.history.shares.records[False, namespace], "history_rows")
     while ordinary.size_bytes > bounds.history_bytes and (namespace := ordinary.by_bytes.find_largest()) is not None:
@@ -304,7 +307,8 @@ def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> Non
         block = _pop_block(share)
         # The floor tells every peer to delete the share's rows up to this one.
         share.floor = block.last_seq
-        # The share's record must keep that floor until the rows would have expired by their age.
+        # `until_age` is the cluster's age by which all rows of the block had ended. The share must keep its floor until
+        # the retention period has passed since then.
         share.floor_age = block.until_age
     # This index lists each namespace's rows that refer to blobs, oldest first. `drop` removes a row from the index.
     with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace
@@ -385,13 +389,18 @@ def delete_rows(store: Store, footprint: Footprint) -> None:
     _add_usage(store, share, block, footprint, -1)
     for end_seq in footprint.end_seqs:
         _mark_purged(store, share, end_seq)
+        # `end_seq` is the row's position. The replicated state may still have its blob references, or a copy of it.
         for table in (store.history.blob_rows, store.history.recent_records):
             if end_seq in table.records:
                 table.drop(end_seq)
 
 
 def _mark_purged(store: Store, share: HistoryShare, end_seq: int) -> None:
-    """Set the bit of a row in the bitmap of purged rows, so that every peer deletes the row from its history."""
+    """Set the bit of a row in the bitmap of purged rows, so that every peer deletes the row from its history.
+
+    `end_seq` is the row's position in the history, and the number of its bit. The bitmap is stored in `PurgedBlock`
+    records, which are unrelated to the blocks of a share.
+    """
     number, bit = divmod(end_seq, PURGED_BLOCK_SIZE)
     block = store.history.purged.records.get(number)
     if block is None:
@@ -441,7 +450,10 @@ def purged_spans(store: Store) -> list[Span]:
 
 
 def _list_marked(block: PurgedBlock) -> Iterator[int]:
-    """Yield the `end_seq` of the marked rows. This visits only the bits that are set, which are often few."""
+    """Yield the position in the history (`end_seq`) of each row that a part of the bitmap marks for deletion.
+
+    The loop visits only the bits that are set, which are often few.
+    """
     bits = int.from_bytes(block.bits, "little")
     first_seq = block.block * PURGED_BLOCK_SIZE
     while bits:
@@ -451,13 +463,13 @@ def _list_marked(block: PurgedBlock) -> Iterator[int]:
         bits ^= lowest_set_bit
 
 
-def spans_of(ends: Iterable[int]) -> list[Span]:
+def spans_of(numbers: Iterable[int]) -> list[Span]:
     """Merge ascending numbers into inclusive ranges. For example, 1, 2, 3, 7 become (1, 3) and (7, 7)."""
     spans: list[Span] = []
-    for end in ends:
-        if spans and spans[-1][1] == end - 1:  # The number continues the last range.
+    for number in numbers:
+        if spans and spans[-1][1] == number - 1:  # The number continues the last range.
             first, _ = spans[-1]
-            spans[-1] = (first, end)
+            spans[-1] = (first, number)
         else:
-            spans.append((end, end))
+            spans.append((number, number))
     return spans

@@ -32,10 +32,11 @@ def add_row(
     """Give an ended task a new row in the history, and the tombstone that stays in the replicated state for a while.
 
     `archived_blobs` are the blobs of the task's archive, which the row keeps too. `notify_state` says whether
-    dependents must still be told of the end, and `notified_seq` is the last one that was told.
+    dependents must still be told of the end, and `notified_seq` is the `seq` of the last dependent that was told.
     """
-    # Rows expire in groups, called blocks. A task without an `end_seq` has just ended, so its archive is in the newest
-    # block, which its row must join to expire at the same time. A row from `replace_row` comes too late for that.
+    # Rows expire in groups, called blocks. If the task has just ended, it has no `end_seq` yet, and its archive is in
+    # the newest block. The row then joins that block even if it is full, so that the two expire together. A task from
+    # `replace_row` has ended earlier, so its archive may be in an older block.
     follows_archive = task.archive is not None and not task.end_seq
     store.now.end_seq += 1
     task.end_seq = store.now.end_seq

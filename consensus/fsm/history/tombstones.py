@@ -70,7 +70,7 @@ def when_idle(next_due: Callable[[Store, Any], int | None], store: Store, item: 
     visible for as long as it has a tombstone.
     """
     due = next_due(store, item)
-    if due is None or _lifetime_reduction_ms(store):
+    if due is None or _lifetime_reduction_ms(store):  # The reduction is 0 unless the size limit is exceeded.
         return due
     return due + min(IDLE_DELAY_MS, max(0, store.bounds.history_ms - TOMBSTONE_MS))
 

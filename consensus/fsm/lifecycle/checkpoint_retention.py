@@ -17,6 +17,7 @@ def discard_unneeded(store: Store, task: TaskId, state: State) -> None:
     if record is None:
         return
     with store.checkpoints.edit(record):
+        # A closed record no longer counts against the size limit.
         record.is_closed = True
         record.resumable = state is State.FAILED  # Only a failed task can be retried.
         if state is State.SUCCEEDED:
@@ -40,7 +41,10 @@ def resume_candidates(store: Store, task: TaskId) -> tuple[SavedCheckpoint, ...]
 
 
 def list_candidates(record: TaskCheckpoints | None) -> tuple[SavedCheckpoint, ...]:
-    """List the checkpoints that were not rejected, newest first. If an operator has chosen one, begin with it."""
+    """List the checkpoints from which a task may resume, newest first.
+
+    This omits the rejected checkpoints and, if an operator has chosen a checkpoint, all that are newer than it.
+    """
     if record is None:
         return ()
     newest = record.chosen or record.last

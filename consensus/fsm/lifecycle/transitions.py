@@ -115,14 +115,17 @@ def _pending_start(store: Store, task: Task) -> tuple[int, bool] | None:
 
 
 def _mark_ready(store: Store, task: Task) -> None:
-    """Set the fields of a task that becomes ready now. It takes its place behind the tasks that already wait."""
+    """Set the fields of a task that becomes ready now, including those that decide its place in the ready queue.
+
+    Its wait in the queue begins now. Its *boost* moves it ahead because of its dependents, deadline and failures.
+    """
     task.state = READY
     task.due_ms = 0
     task.due_by_age = False
     task.ready_stamp = store.now.stamp
     task.ready_elapsed = store.now.elapsed
     if task.runtime is not None:
-        # Clear the flags for a promotion and for a wake-up by a timer, which applied only to the previous wait.
+        # Clear the flags that applied only to the task's previous wait in the queue.
         task.runtime.position = task.runtime.position.for_next_wait()
     update_boost(store, task)
 
@@ -292,7 +295,10 @@ def quarantine(store: Store, task: Task, detail: Detail) -> None:
 
 
 def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: Detail) -> None:
-    """Schedule another attempt after `delay_ms`. `kind` is `retrying`, `snoozed` or, if a peer was lost, `requeued`."""
+    """Take a task from its peer, and schedule another attempt after `delay_ms`.
+
+    `kind` and `detail` describe the timeline event. `kind` is `retrying`, `snoozed` or, if a peer was lost, `requeued`.
+    """
     stop(store, task)
     mark_delayed(task, store.age + delay_ms)
     task.reason = "" if kind == "snoozed" else RETRYING

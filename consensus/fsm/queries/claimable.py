@@ -138,7 +138,10 @@ class ClaimableTasks:
         self._forget_changes()
 
     def update(self) -> None:
-        """Update the counts of claimable tasks for the log entry that has just been applied."""
+        """Update the counts of claimable tasks for the log entry that has just been applied.
+
+        Also set `has_news`, which says whether the leader must announce the commit of that entry at once.
+        """
         store = self._store
         statuses = self._statuses
         added = store.ready.added
@@ -176,13 +179,14 @@ class ClaimableTasks:
         self.check_count += 1
         budget = CHECK_BUDGET_BYTES
         while self.unchecked and budget > 0:
-            task_class, code = next(iter(self.unchecked.items()))
+            task_class, checks = next(iter(self.unchecked.items()))
             # The arguments matter only if the handler's signature differs between peers or versions.
             reads_arguments = self._router.is_mixed(task_class.handler)
-            for key in code.take_unchecked(task_class):
-                task = self._store.by_seq[seq_in(key)]
-                with_code = self._router.sessions_for(task)
-                code.record(key, tuple([peer for peer in self._store.sessions.records if peer not in with_code]))
+            for sort_key in checks.take_unchecked(task_class):
+                task = self._store.by_seq[seq_in(sort_key)]
+                peers_with_code = self._router.sessions_for(task)
+                peers_without_code = [peer for peer in self._store.sessions.records if peer not in peers_with_code]
+                checks.record(sort_key, lacking=tuple(peers_without_code))
                 # Checking only the version costs the same for every task. Checking the arguments depends on their size.
                 argument_bytes = len(task.current_args) if reads_arguments else 0
                 budget -= max(MIN_CHECK_BYTES, CHECK_OVERHEAD_BYTES + argument_bytes)
@@ -221,7 +225,8 @@ class ClaimableTasks:
     def is_awaited(self, running: Task) -> bool:
         """Return whether the end of an attempt can make other ready tasks claimable.
 
-        It can if the attempt holds a throttle, uses a quota or resources for which tasks wait, or probes a breaker.
+        It can if the attempt holds a throttle, uses a namespace's quota or resources for which other tasks wait
+        (`_awaited`), or is a trial run of a half-open circuit breaker.
         """
         if running.throttle is not None or ("namespace", running.namespace) in self._awaited:
             return True
@@ -244,16 +249,17 @@ class ClaimableTasks:
             return
         self._changed_pools.update(status.counts)  # The tasks are different even if their number is the same.
         if not task_class.keys.head:
-            # The class is empty, so it no longer has any obstacles.
-            self._set_obstacles(task_class, status, (), frozenset(), ())
+            # The class is empty. Remove it from the indexes, so that no change has it evaluated again.
+            self._set_obstacles(task_class, status, pools=(), awaited=frozenset(), scopes=())
             del self._statuses[task_class]
         elif status.code is None and task_class.may_be_pinned:
-            # The class has gained a started workflow, which keeps its version, so tasks can now need different code.
+            # Until now, all tasks of the class needed the same code. It has gained a started workflow, which keeps its
+            # version, so `check_code` must examine the tasks one by one.
             status.code = self._begin_code_checks(task_class)
         self._count(task_class, status)
 
     def _begin_code_checks(self, task_class: SchedulingClass) -> CodeChecks | None:
-        """Return the state for a `check_code` scan from a class's first task, or None if its tasks need the same code.
+        """Return a new `check_code` scan that starts at a class's first task, or None if all tasks need the same code.
 
         Tasks can need different code if the class has had a started workflow, which keeps its version, if a rollout
         selects a version for each task, or if the handler has several signatures that accept different arguments.
@@ -264,9 +270,11 @@ class ClaimableTasks:
         return CodeChecks(task_class.keys.head[0]) if can_differ else None
 
     def _evaluate(self, task_class: SchedulingClass) -> None:
-        """Find and store the peers on which the tasks of a class can start, and update the counts.
+        """Find and store the pools in which the tasks of a class can start, and update the counts.
 
-        The tasks of a class have the same obstacles, so the first one stands for all.
+        The tasks of a class have the same obstacles, so the first one stands for all. `awaited` collects the obstacles
+        that the end of a running attempt can remove: the namespace's quota, and resources that other tasks are using
+        (`NO_FREE_PEER`).
         """
         store = self._store
         handler = task_class.handler
@@ -331,7 +339,8 @@ class ClaimableTasks:
         """Count the claimable tasks of a class for each pool, and apply the difference to the totals in `counts`.
 
         A pool can claim all tasks of the class, except those for which its peer is known to lack the code. This also
-        adds the class to `candidates` and `unchecked`, or removes it from them.
+        updates the class's membership in `candidates`, which a peer considers when it plans its claims, and in
+        `unchecked`, which `check_code` has yet to examine.
         """
         size = len(task_class.keys)
         code = status.code

@@ -100,8 +100,12 @@ def cluster_blocking_reason(store: Store, router: ArgumentRouter, task: Task) ->
 
 
 def _ahead(store: Store, task: Task) -> int:
-    """Count the tasks ahead of a ready one in the queue in which it waits, if it is in any."""
-    if task.key_turn or store.awaits_stop(task):  # It waits for its unique key, schedule or a stopping attempt.
+    """Count the tasks ahead of a ready task, either in its throttle's queue or in the ready queue.
+
+    Return 0 if the task is in neither queue, because it waits for a stopping attempt, or behind another task with the
+    same unique key or schedule (`key_turn`).
+    """
+    if task.key_turn or store.awaits_stop(task):
         return 0
     if store.throttle_index.is_waiting(task):
         return store.throttle_index.ahead_of(task)
@@ -115,9 +119,10 @@ def _eligibility_on(store: Store, router: ArgumentRouter, task: Task, session: P
     # A route lists the peers that accept the arguments. It is None if the arguments do not restrict the peers.
     route = router.route(task)
     if route is not None and session.peer in route:
-        reason = class_blocking_reason(store, task, session)  # The route has already settled the version.
+        # The route has already chosen a version of the handler. This is `blocking_reason` without its version check.
+        reason = class_blocking_reason(store, task, session)
     elif route is not None and has_version(store, session, task):
-        # The peer has the version but is not on the route, so its handler rejects the arguments.
+        # The peer has the required version of the handler but is not on the route, so it rejects the arguments.
         return PeerEligibility(session.peer, NO_SUITABLE_PEER, (router.describe_mismatch(task, session.peer),))
     else:
         reason = blocking_reason(store, task, session)

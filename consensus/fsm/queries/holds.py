@@ -70,13 +70,14 @@ class HoldQueries:
         """Yield the held tasks for which the workflow `ancestor` waits, among the first `limit` that have `root`.
 
         `root` is the task at the top of `ancestor`'s tree. Held tasks are indexed by their root, so the search goes
-        upwards from each of them instead of downwards through all descendants.
+        upwards from each of them instead of downwards through all descendants. A task is left out if `is_readable`
+        rejects its namespace.
         """
         store = self._store
         # Only a workflow, or an ended one whose children have not stopped, waits for other tasks.
         if ancestor not in store.workflows.journals.records and ancestor not in store.workflows.abandoned.records:
             return
-        awaited: dict[TaskId, set[TaskId]] = {}
+        awaited: dict[TaskId, set[TaskId]] = {}  # `_waiting_ancestors` caches each workflow's children here.
         for held in islice(store.held.by_root.get(root, ()), limit):
             task = store.tasks.records[held]
             if is_readable(task.namespace) and ancestor in self._waiting_ancestors(held, awaited):
@@ -117,7 +118,7 @@ def _waits_for_runs(schedule: ScheduleRecord, run_count: int) -> bool:
     """Return whether the next run of a schedule cannot start until an unfinished run ends."""
     if schedule.paused or schedule.spec.overlap == "replace":
         # A paused schedule has no next occurrence, and with `replace`, the next occurrence cancels the earlier run. In
-        # both cases, only a queued run can be waiting. It is releasable if it starts once the earlier runs have ended.
+        # both cases, only an already queued run can be waiting, if it would start as soon as the earlier runs ended.
         return schedule.has_releasable_run
     # `allow` lets up to `MAX_LIVE` runs overlap. The remaining policies start no run while another is unfinished.
     return schedule.spec.overlap != "allow" or run_count >= MAX_LIVE

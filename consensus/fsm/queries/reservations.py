@@ -55,8 +55,9 @@ def assignment_candidates(
     def select(keys: SortedInts) -> Iterable[int] | None:
         """Return the sort keys of the tasks that one class contributes, or None to skip the class.
 
-        If only a lack of free resources blocks the class and its first task is starved, the class contributes just that
-        task, which is also added to `starved`.
+        `keys` are the class's sort keys. If nothing blocks the class, it contributes the tasks for which the peer has
+        the code, but at most `woken_limit` if they are workflows that their timers have woken. If only a lack of free
+        resources blocks it and its first task is starved, it contributes that task, which is also added to `starved`.
         """
         first = keys.head[0]
         task = by_seq[first & SEQ_MASK]

@@ -58,9 +58,11 @@ class ArgumentRouter:
         if record is None or record.declared is None:
             return False
         latest = record.declared
-        # `signatures` lists the versions whose signature differs, and a rollout can select one of them.
+        # `signature` is that of the handler's oldest version, and `signatures` has those of newer versions that differ
+        # from it. A rollout can select such a version.
         if latest.signatures and handler in self._store.rollouts.records:
             return True
+        # `differing` has the declarations of live peers that differ from the latest, but not always in a signature.
         return bool(record.differing) and any(
             (other.signature, other.signatures) != (latest.signature, latest.signatures)
             for other in record.differing.values()
@@ -89,9 +91,10 @@ class ArgumentRouter:
         A peer in a minority partition asks this before it runs a task itself. Each peer is judged by the oldest version
         of the handler that it has.
         """
-        if not self.is_mixed(handler):
+        if not self.is_mixed(handler):  # All peers and versions have the same signature.
             return False
         record = self._store.handlers.records[handler]
+        # The empty version selects the oldest one.
         accepts = {item.peer: _accepts(record.declaration_on(item.peer), "", args) for item in self._serving(handler)}
         return not accepts.get(peer, True) and any(accepts.values())
 
@@ -189,12 +192,17 @@ class ArgumentRouter:
         if key not in self._routes:
             handler = task.current_handler
             if handler not in self._inputs:
+                # `_drop_outdated_routes` compares this state with the current one to detect a change.
                 self._inputs[handler] = self._inputs_of(handler)
             self._routes[key] = self._compute_route(self._store.handlers.records[handler], task)
         return self._routes[key]
 
     def _inputs_of(self, handler: str) -> tuple[object, ...]:
-        """Return the state that determines the routes of a handler's tasks, in order to compare it later."""
+        """Return the state that determines the routes of a handler's tasks, to detect outdated cached routes.
+
+        That state is the handler's latest declaration, the declarations of the peers that differ from it, what each
+        peer has advertised about itself, and the handler's rollout.
+        """
         record = self._store.handlers.records[handler]
         rollout = self._store.rollouts.records.get(handler)
         peers = {peer: session.info for peer, session in self._store.sessions.records.items()}
@@ -220,10 +228,11 @@ class ArgumentRouter:
         serving = self._serving(record.name)
         with_version = [session.peer for session in serving if has_version(store, session, task)]
         versions = {peer: version_for(store, task, peer) for peer in with_version}
-        # A route maps each peer to "" if it runs the usual version, or else to the version that it must use instead.
+        # A route maps each peer to "" if it uses the version in `versions`, or else to the one that it uses instead.
         route = {peer: "" for peer in with_version if _accepts(record.declaration_on(peer), versions[peer], args)}
         if not route and with_version:
-            # The version that the rollout selects rejects the arguments everywhere, so try its other version.
+            # The selected version rejects the arguments on every peer. A rollout that is in progress has an old and a
+            # new version of the handler, and may allow the task to use the other one.
             for session in serving:
                 for version in allowed_versions(store, task, session):
                     if _accepts(record.declaration_on(session.peer), version, args):
@@ -235,7 +244,11 @@ class ArgumentRouter:
 
 
 def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
-    """Return a key that changes whenever the handler, version or arguments of a task may have changed."""
+    """Return a key that changes whenever the handler, version or arguments of a task may have changed.
+
+    The key has the task ID, whether the task's failure handler has taken the place of its handler, and the number of
+    timeline events if the task is a workflow.
+    """
     if task.runtime is None:
         return task.id, False, 0
     # A workflow's version and arguments change when it starts and restarts. Both add a timeline event, so `event_count`

@@ -88,7 +88,7 @@ class QueueQueries:
         for task in chain(heads, earliest):
             if task.state is State.READY:
                 known = oldest.setdefault((task.namespace, task.queue), task)
-                if task.ready_elapsed < known.ready_elapsed:
+                if task.ready_elapsed < known.ready_elapsed:  # This task became ready earlier.
                     oldest[task.namespace, task.queue] = task
         return oldest
 
@@ -175,6 +175,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
 
         The handler, queue and error move to `failed_call`, which tests both a task and the causes of its failure. For
         example, a filter for the handler `charge` then also selects a workflow that failed in a call of `charge`.
+        `includes_skipped` likewise extends `failure_group` to the tasks that never ran because a dependency failed.
         """
         has_call_criteria = self.handler is not None or self.queue is not None or self.error is not None
         failed_call = CallFilter(self.handler, self.queue, self.error) if has_call_criteria else None
@@ -233,12 +234,13 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
         )
 
     def _matches_extended(self, task: Task) -> bool:
-        """Return whether a task meets the criteria that a simple filter does not have."""
+        """Return whether a task meets the criteria that `matches` checks after namespace, queue, state and handler."""
         options = task.options
         labels = task.labels or {}
         submitted_ms = wall_ms_of(task.submitted_stamp)
         # This is 0 for an unfinished task, which therefore does not match `ended_before_ms`.
         ended_ms = wall_ms_of(task.ended_stamp)
+        # A parent or root outside the namespaces of `lineage_scope` becomes None, so it never matches.
         parent, root = (None, None) if task.lineage is None else task.lineage.visible_in(self.lineage_scope)
         role = "" if task.runtime is None else task.runtime.workflow_role
         # A list of workflows omits plain tasks, and also child workflows unless the filter looks for one.
@@ -264,6 +266,7 @@ class TaskFilter(msgspec.Struct, frozen=True, dict=True):
     def _matches_failure_group(self, task: Task) -> bool:
         """Return whether a task is an open failure that belongs to `failure_group`, or to any group if that is None.
 
+        An open failure is a failed task that no other task has superseded, and whose error no workflow has awaited.
         With `includes_skipped`, a task also matches if it never ran because a dependency had a failure of that group.
         """
         if not (group := failure_group_of(task)):
@@ -308,7 +311,10 @@ class TaskSelection(msgspec.Struct, frozen=True):
 def select_newest(
     store: Store, task_filter: TaskFilter, below: int, limit: int, scan: int = SCAN_LIMIT
 ) -> TaskSelection:
-    """Return up to `limit` matching tasks with `seq < below`, newest first, scanning at most `scan` tasks."""
+    """Return up to `limit` matching tasks with `seq < below`, newest first, scanning at most `scan` tasks.
+
+    If either limit ends the scan, the result also has the last `seq` scanned, which is the next page's `below`.
+    """
     chosen: list[Task] = []
     for scanned, task in enumerate(_candidates(store, task_filter, below), start=1):
         is_match = task_filter.matches(task) and task_filter.matches_wait(

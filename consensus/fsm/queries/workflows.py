@@ -30,7 +30,10 @@ class WorkflowQueries:
         self.find_pending_update = partial(updates.find_pending, store)
         self.find_pending_start = partial(updates.find_pending_start, store)
         self.find_receiver = partial(find_receiver, store, ending=NO_TASK)
-        """Finds the workflow that would read a signal sent to a task's unique key. `NO_TASK` excludes no workflow."""
+        """Finds the workflow that would read a signal sent to a task's unique key.
+
+        The search skips the workflow whose ID is `ending`. A query ends no workflow, so it passes `NO_TASK`.
+        """
 
     def get(self, task: TaskId) -> WorkflowRecord | None:
         """Return the state of a workflow, or None before its first attempt or signal and soon after its end.

@@ -83,8 +83,11 @@ def merge(store: Store, conflict: ConflictRecord) -> None:
 def compensate(store: Store, conflict: ConflictRecord) -> None:
     """Submit the compensation task that undoes what a task did in a minority partition.
 
-    A `$result` reference to the original task in the compensation's arguments resolves to the minority side's result.
     If the task declares no compensation, the conflict is left to an operator.
+
+    The compensation's arguments may contain a `$result` reference to the original task, which must resolve to the
+    offline result. That result is therefore stored under a placeholder task ID. The placeholder replaces the original
+    ID in the arguments, and the compensation depends on it.
     """
     offline_result = conflict.offline_result
     spec = None if conflict.options is None else conflict.options.compensation
@@ -132,6 +135,7 @@ def _new_id(store: Store) -> TaskId:
     # This counter, which also numbers episodes and conflicts, keeps the IDs of the same millisecond distinct.
     store.now.reconciled += 1
     numbered = ulid.make(store.wall_ms, ID_ENTROPY | store.now.reconciled)
+    # `derive` keeps the timestamp of the ID, and replaces the rest with a hash that is keyed with the secret.
     task = ulid.derive(numbered, 0, store.now.id_key) if store.now.id_key else numbered
     shard = store.shard.records.get("")  # The record of this Raft group's own shard, or None in an unsharded cluster.
     return task if shard is None or shard.name == shard.default else ulid.with_tag(task, derive_tag(shard.name))
@@ -152,6 +156,9 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
 
     This is called when the conflict is created. If the policy needs the outcome of an attempt that is still running in
     the cluster, it is called again when the task ends.
+
+    `conflict.island` and `conflict.cluster` are the task's states in the minority partition and in the cluster. To
+    settle for "cluster" is to keep the cluster's outcome.
     """
     cluster = conflict.cluster
     rule = conflict.rule
@@ -164,7 +171,8 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     elif cluster is None or conflict.cause == "key_reused":
         conflicts.settle(store, conflict, "cluster")  # The cluster has no task that could take the result.
     elif conflict.island.state is FAILED or _has_majority(store, conflict):
-        # An interrupted attempt has no result to keep, and with `keep_majority`, the majority's outcome wins.
+        # A failed attempt that may have had effects was interrupted, and has no result to keep. With `keep_majority`,
+        # the majority's outcome wins.
         conflicts.settle(store, conflict, "cluster")
     elif cluster.state is FAILED or (rule == "keep_first" and cluster.state not in TERMINAL_STATES):
         accept_island_result(store, conflict)  # The cluster's attempt has failed, or will end after the minority's.
@@ -204,7 +212,8 @@ def _has_majority(store: Store, conflict: ConflictRecord) -> bool:
     """Return whether the policy is `keep_majority` and the task has ended on the majority side of the partition."""
     if conflict.rule != "keep_majority" or conflict.cluster is None or conflict.cluster.state not in TERMINAL_STATES:
         return False
-    # If the task's outcome came from another minority partition, neither side is the majority.
+    # `island_stamp` is set if the cluster's outcome itself came from a minority partition, so that neither side is the
+    # majority. If the task's record is no longer available, the outcome counts as that of the majority.
     task = current_task(store, conflict)
     return task is None or task.runtime is None or not task.runtime.island_stamp
 
@@ -258,7 +267,11 @@ def _replace_result(store: Store, conflict: ConflictRecord, offline_result: Offl
 
 
 def _replaceable_task(store: Store, conflict: ConflictRecord, offline_result: OfflineResult) -> Task:
-    """Return the task of a conflict. Raise `Rejection` if the uploaded result cannot replace its outcome."""
+    """Return the task of a conflict, after checking that the offline result can replace the task's outcome.
+
+    Raise `Rejection` if the task no longer exists, if it is a different request that only has the same idempotency key,
+    or if the staged effects of the offline result cannot be committed.
+    """
     task = current_task(store, conflict)
     if task is None:
         raise Rejection("impossible.purged", field="keep")
@@ -291,7 +304,7 @@ def advance(store: Store, conflict: ConflictRecord) -> None:
 
 
 def _decide_again(store: Store, conflict: ConflictRecord, ended: Task) -> None:
-    """Apply the policy again, because the task has ended in the cluster with the new outcome in `ended`."""
+    """Apply the policy again, because the conflicting task (`ended`) has ended in the cluster with a new outcome."""
     conflicts.update_cluster_side(store, conflict, ended)
     # Return to the phase of a new conflict, which awaits no task. `decide` then chooses the next phase.
     conflicts.set_phase(store, conflict, "needs_intervention")
@@ -304,7 +317,8 @@ def _commit_merged(store: Store, conflict: ConflictRecord, merged: Task) -> None
     If the task has another outcome by now, the policy is applied again. If it is unfinished, the conflict waits for it.
     """
     task = current_task(store, conflict)
-    # If the task was purged, `_replace_result` settles the conflict and says so.
+    # `merge_base` is the task's `end_seq` when the merge began, so a match means that the outcome has not changed. If
+    # the task was purged (`task` is None), `_replace_result` settles the conflict with that reason.
     if task is None or task.end_seq == conflict.merge_base:
         # Present the merged result as one attempt from a minority partition, so that the same code adopts it.
         result = OfflineResult(
@@ -352,7 +366,12 @@ def resolve(store: Store, command: ResolveConflict) -> Done:
 
 
 def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveConflict) -> None:
-    """Reject a resolution that is not possible for a conflict. `keep` is the HTTP field that names the resolution."""
+    """Reject an operator's resolution if it is not possible for the conflict.
+
+    `island` keeps the offline result, which must be able to replace the cluster's outcome. `compensate` needs a
+    compensation. `merge` needs a merge handler, and the task must have succeeded both in the cluster and in the island.
+    Each rejection refers to `keep`, the HTTP field in which the operator has named the resolution.
+    """
     options = conflict.options or conflicts.DEFAULT_OPTIONS
     if command.resolution == "island" and conflict.offline_result is not None:
         # This raises `Rejection` if the offline result cannot replace the cluster's outcome.

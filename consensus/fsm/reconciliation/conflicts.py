@@ -52,13 +52,14 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
     """
     task = find_in_state(store, offline_result) or _from_history(store, offline_result)
     if task is None:
-        # Some tombstones hold only a result for dependents, without the task record.
+        # `new` is set only for a task that was submitted without a quorum. The cluster has had that task too if it has
+        # a tombstone, which the lookups above miss if it holds only a result for dependents.
         is_new = offline_result.new is not None and offline_result.task not in store.history.tombstones.records
         return TaskMatch(None, None if is_new else "gone")
     if offline_result.new is not None and task.id != offline_result.task and task.digest != offline_result.new.digest:
         return TaskMatch(task, "key_reused")  # The idempotency key has led to a task with a different request.
     if task.state in TERMINAL_STATES:
-        return TaskMatch(task, _cause_of(task), _is_end_of(task, offline_result))
+        return TaskMatch(task, _cause_of(task), is_duplicate=_is_end_of(task, offline_result))
     if task.state is State.RUNNING:
         # With the same fencing token, the upload reports the very attempt that the cluster considers running.
         return TaskMatch(task, None if task.fence == offline_result.fence else "running")
@@ -110,7 +111,7 @@ def _is_end_of(task: Task, offline_result: OfflineResult) -> bool:
     """Return whether an uploaded attempt is the one with which a task has already ended."""
     runtime = task.runtime
     if runtime is not None and runtime.island_stamp:  # The task has ended with an uploaded attempt, at this time.
-        # `adoption._begin` has stored that time as at least 1.
+        # That end time is stored as at least 1, because 0 means that the result did not come from an island.
         return runtime.island_stamp == max(1, offline_result.ended_stamp) and task.peer == offline_result.peer
     # Only an attempt that began before the partition has a fencing token. Its `Finish` may have committed without the
     # peer learning of it. The state must match too, because the task could have been cancelled during that attempt.
@@ -142,7 +143,7 @@ def create(
     partition. The caller must then apply the policy with `decide`.
     """
     assert match.cause is not None
-    store.now.reconciled += 1
+    store.now.reconciled += 1  # The new value of this counter is the conflict's number.
     task = match.task
     # The namespace, handler and principal come from the cluster's record, if there is one.
     known = task if task is not None else offline_result.new
@@ -177,7 +178,10 @@ def create(
 def set_phase(
     store: Store, conflict: ConflictRecord, phase: Phase, awaits: TaskId = NO_TASK, detail: Detail = ""
 ) -> None:
-    """Move a conflict to another phase, optionally waiting for the task `awaits` to end."""
+    """Move a conflict to another phase, in which it may wait for the task `awaits` to end.
+
+    `detail` says why the conflict needs an operator, or why its policy could not be applied.
+    """
     with store.reconciliation.conflicts.edit(conflict):
         conflict.phase = phase
         conflict.awaits = awaits
@@ -257,7 +261,7 @@ def cluster_side(task: Task) -> ConflictSide:
 
 
 def _island_side(offline: OfflineResult) -> ConflictSide:
-    """Summarize an uploaded result for a conflict record."""
+    """Summarize the result from an island for a conflict record. A malformed result counts as a failure."""
     outcome = outcome_of(offline)
     # The attempt has ended, so its end stamp must not be 0, which `cluster_side` uses for an unfinished task.
     ended = max(1, offline.ended_stamp)

@@ -28,9 +28,10 @@ def begin(store: Store, episode: PartitionEpisode) -> ReconciliationRecord:
 
 
 def count_open_conflicts(store: Store, record: ReconciliationRecord, change: int) -> None:
-    """Change the number of open conflicts. The record is closed while there are none and the upload is complete.
+    """Add `change` to an episode's number of open conflicts, and close or reopen its record accordingly.
 
-    A closed record can be reopened, because a restarted peer may upload more results.
+    The record is closed while no conflict is open and the peer has uploaded all its results. Only then does it have a
+    closing time (`settled_stamp`) and an expiry time (`until`). It can reopen, as a restarted peer may upload more.
     """
     with store.reconciliation.episodes.edit(record):
         record.open += change

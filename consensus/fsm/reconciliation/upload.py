@@ -60,7 +60,7 @@ def reconcile(store: Store, command: Reconcile) -> Done:
         episode.episode = command.episode
     if command.last and not episode.uploaded_stamp:
         episode.uploaded_stamp = store.now.stamp
-        # This closes the record if no conflict is open.
+        # The count stays the same, but the call closes the episode if it has no open conflict, which starts its expiry.
         episodes.count_open_conflicts(store, episode, change=0)
     return Done(outcomes)
 
@@ -107,10 +107,11 @@ def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineR
     # A result for another shard could never be applied here, so it passes, and `_reconcile_one` reports it as rejected.
     if offline_result.new is not None and not _is_foreign(store, offline_result):
         check_owned(store, (offline_result.new.namespace,))  # If the shard is not active yet, the peer retries.
-    # A task that is not in the state may have ended earlier, so the uploader has searched its history for it. That
-    # search is outdated if a task has since left the state, and was not yet in the history that the uploader searched.
+    # If the result's task is not in the state, it may have ended, so the peer has searched its history for it.
+    # `check_lookup` rejects a search that is too old, because it could have missed a task that has left the state.
     if find_in_state(store, offline_result) is None:
         store.check_lookup(command.lookup_index)
+    # The tasks that the handler has submitted come with their own search, for their keys and dependencies.
     for op in offline_result.ops:
         if isinstance(op, StageTasks):
             store.check_lookup(op.lookup_index)

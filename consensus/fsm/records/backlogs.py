@@ -29,9 +29,9 @@ class BacklogIndex:
         self.by_name: dict[int, LargeGroups[str, int]] = {}
 
     def adjust(self, waiting: BacklogSignal, change: int) -> None:
-        """Add a signal to the indexes of its backlog, or remove it."""
+        """Add a signal to the indexes of its backlog if `change` is 1, or remove it if `change` is -1."""
         self.numbers.adjust(waiting.backlog, waiting.number, change)
-        if not waiting.signal.start:
+        if not waiting.signal.start:  # It is an ordinary signal, and not a signal with start.
             self.without_start.adjust(waiting.backlog, waiting.number, change)
         by_name = self.by_name.setdefault(waiting.backlog, LargeGroups())
         by_name.adjust(waiting.signal.name, waiting.number, change)

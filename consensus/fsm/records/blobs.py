@@ -52,7 +52,7 @@ class BlobPool:
 
     def __init__(self) -> None:
         self.rows: SortedIndex[int] = SortedIndex()
-        """The `end_seq` of the rows that refer to blobs. `by_namespace` has the same rows for each namespace."""
+        """The numbers (`end_seq`) of the history rows that refer to blobs. `by_namespace` groups them by namespace."""
         self.by_namespace: LargeGroups[str, int] = LargeGroups()
         self.references: Counts[BlobId] = Counts()
         self.size_bytes = 0
@@ -136,7 +136,10 @@ class BlobIndex:
         self._count_blobs(row.task, row.blobs, change)
 
     def _count_blobs(self, user: str, blobs: Iterable[BlobId], change: int) -> None:
-        """Count or release the references of a task or schedule, and keep `unreferenced` up to date."""
+        """Add (`change` is 1) or remove (-1) a reference to each blob from `user`, which is a task or a schedule.
+
+        A blob is listed in `unreferenced`, with its deletion time, for as long as it has no references.
+        """
         for blob in blobs:
             self.references.adjust(blob, change)
             self._users.setdefault(blob, Counts()).adjust(user, change)

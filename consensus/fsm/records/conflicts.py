@@ -154,7 +154,7 @@ class ConflictIndex:
         self.disputed: Groups[TaskId, int] = Groups()
         """The numbers of each task's open conflicts."""
         self.awaiting: Groups[TaskId, int] = Groups()
-        """Conflict numbers by the ID of the task that they await."""
+        """Conflict numbers by the task that they await: the conflicting task, or a merge or compensation task."""
         self.due: SortedSet[int] = SortedSet()
         """The numbers of the conflicts whose resolution can continue, because the task that they await has ended."""
         self.size = 0

@@ -168,9 +168,9 @@ class LockIndex:
         self.parties: Groups[Party, int] = Groups()
         """For each lock owner, the numbers of its `LockTicket` records."""
         self.revoked: Groups[str, int] = Groups()
-        """Maps each client session or task attempt to the IDs of its revoked lock records."""
+        """Maps each client session or task attempt to the numbers of its tickets that an operator has revoked."""
         self.by_request: Groups[int, int] = Groups()
-        """Maps the ID of each multi-lock request to the IDs of its `LockTicket` records, one per lock."""
+        """The ticket numbers of each request for several locks, keyed by the number of its first ticket."""
         self.timeouts: SortedIndex[tuple[int, int]] = SortedIndex()
         """(due time, `LockTicket.number`) for each waiter with a timeout and each holder with a maximum hold time."""
         self.lock_delays: SortedIndex[tuple[int, Address]] = SortedIndex()
@@ -317,7 +317,10 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
 
     @property
     def tally(self) -> Tally:
-        """The current vote counts, weighted if the rule is `weighted`."""
+        """The current vote counts, weighted if the rule is `weighted`.
+
+        The total includes the voters who have yet to vote. `is_veto_missing` means that one of them has a veto.
+        """
         weights: Counter[str] = Counter()
         for voter in self.voters:
             weights[self.cast.get(voter.name, "")] += self.weight_of(voter)

@@ -70,7 +70,10 @@ class EarlyExpiry(msgspec.Struct, frozen=True, gc=False):
 
 
 class ShareRanking:
-    """Finds the share that uses the most of something. Changes are only noted, because the answer is rarely needed."""
+    """Ranks the shares of one pool by `usage_of`, which returns their size in bytes or their number of tasks.
+
+    The ranking is rarely needed, so a share that changes is only noted in `changed` until the next `find_largest`.
+    """
 
     def __init__(self, usage_of: Callable[[HistoryShare], int]) -> None:
         self._usage_of = usage_of
@@ -89,8 +92,8 @@ class ShareRanking:
         The changed shares are ranked again first. The result is None if no share has rows.
         """
         for share in list(self.changed.values()):
-            self.forget(share.namespace)
-            if share.blocks:
+            self.forget(share.namespace)  # This removes its old position and its entry in `changed`.
+            if share.blocks:  # The blocks describe the share's rows, oldest first.
                 position = (-self._usage_of(share), share.blocks[0].first_seq, share.namespace)
                 self._positions[share.namespace] = position
                 self._order.add(position)
@@ -131,8 +134,11 @@ class HistoryIndex:
     def adjust(self, share: HistoryShare, change: int) -> None:
         """Add a share to the index if `change` is 1, or remove it if `change` is -1.
 
-        A share's *floor* is the position in completion order (`end_seq`) up to which its rows have expired early for
-        lack of capacity. It is 0 if none has.
+        This updates the totals of the share's pool, the order in which its shares expire, and their rankings by size.
+        An added share is only noted in each ranking's `changed`, and is ranked when the largest share is next needed.
+
+        The index also keeps the share's *floor*, which is the position in completion order (`end_seq`) up to which its
+        rows have expired early for lack of capacity. The floor is 0 if no row has expired early.
         """
         pool = self.pool_of(share.is_failure)
         pool.size_bytes += change * share.size_bytes

@@ -63,7 +63,7 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
         return next((source for source in self.sources if source.peer == peer), None)
 
     def can_expire(self, peer: str, *, is_member: bool) -> bool:
-        """Return whether an offline peer's declaration of this schedule may be dropped.
+        """Return whether the declaration of this schedule by a peer that has no session may be dropped.
 
         It may always be dropped if the peer has left the cluster. A member's declaration must be `outdated`, which
         means that another peer has stopped declaring the schedule in the meantime. A paused schedule is kept even then,
@@ -105,7 +105,7 @@ class ScheduleIndex:
         """The runs that have not ended completely, by the full name of their schedule.
 
         A run is listed once for each of these: its unfinished task, its stopping handler and its abandoned children.
-        A task in `retries` is not listed for itself.
+        An unfinished task that waits in `retries` does not count as a run yet, so it adds no entry.
         """
         self.retries: LargeGroups[str, tuple[int, int]] = LargeGroups()
         """The manual retries that wait until their schedule has no other run, by the full name of that schedule.
@@ -137,21 +137,23 @@ class ScheduleIndex:
             self.uncomputed.adjust(schedule.address, schedule, change)
 
     def adjust_run(self, full_name: str, run: TaskId, change: int) -> None:
-        """Add or remove one entry of `runs`, and update whether the schedule's queued run or retry may start.
+        """Add one entry to `runs` if `change` is 1, or remove one if `change` is -1.
 
-        A run can outlast its schedule, so the schedule may no longer exist.
+        The schedule's queued run or manual retry may start only while it has no such entry, so `releasable` and
+        `retryable` are updated too. A run can outlast its schedule, so the schedule may no longer exist.
         """
         self.runs.adjust(full_name, run, change)
         self._update_retryable(full_name)
         namespace, _, name = full_name.partition("/")
         schedule = self._schedules.get((namespace, name))
         if schedule is not None and schedule.has_releasable_run:
-            self.releasable.include(schedule.address, full_name not in self.runs)
+            self.releasable.include(schedule.address, is_member=full_name not in self.runs)
 
     def adjust_task(self, task: Task, change: int) -> None:
         """Add an unfinished task of a schedule to the indexes if `change` is 1, or remove it if `change` is -1.
 
-        The task has a `key_turn` if it is a manual retry that waits until its schedule has no other run.
+        `live` lists every such task. A manual retry that waits until its schedule has no other run is also listed in
+        `retries`, and any other task in `runs`. `key_turn` is set only for such a retry, and orders the waiting ones.
         """
         self.live.adjust(task.schedule, task.seq, change)
         if task.key_turn:  # A manual retry that waits for its turn does not count as a run yet.

@@ -64,10 +64,11 @@ def is_workflow_work(task: Task) -> bool:
 
 
 def start_key(task: Task) -> int:
-    """Return the key by which the ready queue sorts a task: its `order_key`, combined with its start rank.
+    """Return the key by which the ready queue sorts a task.
 
-    For a plain task, this is the `order_key`. Among workflows and their children of one priority, those with a near
-    deadline go first, then the others in the order in which the workflows have started, then the unstarted workflows.
+    `order_key` packs all parts of the key except the start rank, which only workflows and their children add.
+    Within one priority, those with a near deadline go first, then the others in the order in which the workflows have
+    started, then the unstarted workflows.
     """
     key = order_key(task)
     return key - rank_offset_of(task) if is_workflow_work(task) else key
@@ -76,11 +77,12 @@ def start_key(task: Task) -> int:
 def rank_offset_of(task: Task) -> int:
     """Return how far the `start_key` of a workflow or a child is below its `order_key`.
 
-    The earlier the rank, the larger the offset, and the sooner the task starts. A workflow that has not started has no
-    rank and gets an offset of 0, so it goes last within its priority.
+    `order_key` is the same key without the start rank. The earlier the rank, the larger the offset, and the sooner the
+    task starts. A workflow that has not started has no rank and gets an offset of 0, so it goes last in its priority.
     """
     if task.deadline_ms and priority_offset_of(task) > 0:
-        # The priority offset grows as the deadline approaches, so a positive one is taken to mean that it is near.
+        # `priority_offset_of` is the extra waiting time that is credited to the task, for example because its deadline
+        # is near. Any such credit is taken to mean that the deadline is near.
         rank = 0  # A near deadline goes before every rank.
     else:
         rank = task.start_rank or RANK_LIMIT

@@ -63,7 +63,10 @@ class StagingIndex:
             self.due.adjust((record.fence, record.parent), change)
 
     def adjust_task(self, staged: StagedTask, change: int) -> None:
-        """Add or remove a staged task, together with the dependencies, quota, throttle and key that it reserves."""
+        """Add a staged task to the index if `change` is 1, or remove it if `change` is -1.
+
+        The index also counts what the task reserves: its dependencies, namespace quota, throttle and idempotency key.
+        """
         task = staged.task
         self.by_parent.adjust(staged.parent, (staged.position, task.id), change)
         self.namespaces.adjust(task.namespace, change)

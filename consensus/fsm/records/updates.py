@@ -40,9 +40,10 @@ def read_update(record: ArchivedRecord | None) -> UpdateRecord | None:
 class UpdateIndex:
     def __init__(self) -> None:
         self.by_key: Groups[tuple[TaskId, str], int] = Groups()
-        """The update numbers by (run, idempotency key). An update is listed under its first and its current run."""
+        """The update numbers by (workflow ID, idempotency key). If a workflow has passed an update on to its next run,
+        the update is listed under both the workflow that first received it and the one that has it now."""
         self.by_submission: Groups[tuple[str, str], int] = Groups()
-        """The numbers of the updates with start, which may start their workflow, by (namespace, idempotency key)."""
+        """The numbers of the updates that were sent as signals with start, by (namespace, idempotency key)."""
         self.pending: LargeGroups[TaskId, int] = LargeGroups()
         """The update numbers by the ID of the workflow that has the update now, and has yet to answer it."""
 

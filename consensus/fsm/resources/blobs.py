@@ -96,7 +96,11 @@ def check_capacity(store: Store, namespace: str, size_bytes: int) -> None:
 
 
 def add(store: Store, command: AddBlobs) -> None:
-    """Register the blobs that a peer has received, or count another upload of those that exist."""
+    """Register the new blobs among those that a peer has received, and count an upload of every received blob.
+
+    An upload protects its blob from deletion for a limited time, until a command refers to the blob. A record's
+    `awaited` field lists the voters until a majority of them has copied the blob.
+    """
     sizes: Counter[str] = Counter()
     for blob in set(command.blobs) - store.blobs.records.keys():
         sizes[namespace_of(blob)] += size_of(blob)
@@ -234,7 +238,7 @@ def _expire_early(store: Store, is_failure: bool) -> None:
         retention.report_early_expiry(store, store.history.shares.records[is_failure, largest], 1, "blob_bytes")
     for footprint in record.rows:
         retention.delete_rows(store, footprint)
-    # `tasks` is 0 for the row of a named record. A task's archive may also have a copy in the replicated state, which
-    # refers to the blobs too.
+    # If the row is a task, its archive may have been copied back to the replicated state for a retry. That copy refers
+    # to the blobs too.
     if own_row.tasks:
         archive.drop_copy(store, record.task)

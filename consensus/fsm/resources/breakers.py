@@ -43,7 +43,7 @@ def start_probe(store: Store, task: Task) -> None:
 
 
 def end_probe(store: Store, task: Task) -> None:
-    """If a finishing attempt was a trial (probe) of a half-open circuit breaker, remove it from the running trials."""
+    """Remove a finishing attempt from the running probes of its handler's and its peer's breakers, if it is one."""
     for breaker in _tripped_for(store, task):
         if task.fence in breaker.probe_fences:
             with store.breakers.edit(breaker):
@@ -63,7 +63,10 @@ def _tripped_for(store: Store, task: Task) -> list[Breaker]:
 
 
 def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
-    """Count an attempt in the circuit breakers of its handler and its peer. Call this before `task.peer` is cleared."""
+    """Count an attempt in the circuit breakers of its handler and its peer.
+
+    `totals` is the attempt's outcome, either `SUCCEEDED` or `FAILED`. Call this before `task.peer` is cleared.
+    """
     peer_rule = store.bounds.peer_breaker
     records = store.breakers.records
     handler = task.current_handler
@@ -71,7 +74,7 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
     if totals.failed or ("handler", handler) in records:
         _update_breaker(store, "handler", handler, task.fence, totals)
     # For one window after any failure, the outcomes of all peers are counted, so that the peers can be compared. The
-    # `ALL_PEERS` record marks that period.
+    # record with the key `ALL_PEERS`, which is ("peers", ""), marks that period, and each failure extends it.
     if peer_rule is not None and totals.failed:
         marker = _get_or_create(store, "peers", "", peer_rule)
         _set_due(store, marker, store.now.elapsed + peer_rule.window_ms)
@@ -130,9 +133,10 @@ def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule
 def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
     """Add an outcome to the window of a closed breaker, and set the time at which its record is deleted.
 
-    A handler's record is kept for one window after its last failure. The `ALL_PEERS` marker is a record that is kept
-    for one window after the last failure on any peer. Each peer's record is deleted together with the marker, so that
-    the records of all peers cover the same period.
+    `totals` counts the outcome as a success or a failure, and `breaker.due` is the deletion time. A handler's breaker
+    is kept for one window after its last failure. A peer's breaker is compared with those of the other peers, so all of
+    them must cover the same period. They therefore share the deletion time of the `ALL_PEERS` marker, a record that is
+    kept for one window after the last failure on any peer.
     """
     elapsed = store.now.elapsed
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
@@ -169,7 +173,7 @@ def _should_open(store: Store, breaker: Breaker) -> bool:
 def on_timer(store: Store, breaker: Breaker) -> None:
     """Make an open breaker half-open, or delete a closed one, which has had no recent failures."""
     if breaker.state == "open":
-        _set_state(store, breaker, "half_open", 0)
+        _set_state(store, breaker, "half_open", due=0)  # A half-open breaker has no timer.
         _emit(store, breaker, "half_open")
     else:
         store.breakers.drop(breaker.key)

@@ -41,7 +41,8 @@ def create(store: Store, command: CreateJoinToken) -> Done:
 def revoke(store: Store, command: RevokeJoinToken) -> None:
     """Delete a join token or, if the command names a peer, only stop that peer from repeating its join.
 
-    That peer stays in `joined`, so it counts towards the token's `uses`, but with a digest that no secret has.
+    `token.joined` maps each admitted peer to the hash of its secret, by which a repeated join is recognized. Revoking
+    a peer overwrites that hash but keeps the entry, so the peer still counts towards the token's use limit.
     """
     token = store.join_tokens.records.get(command.name)
     if token is None or (command.peer and command.peer not in token.joined):
@@ -57,7 +58,8 @@ def join(store: Store, command: Join) -> Done:
     token = store.join_tokens.records.get(command.name)
     if token is None or not compare_digest(token.secret, command.secret):
         raise Rejection("unknown_join_token", field="token")
-    # A peer that has missed the answer repeats its request, perhaps after the token has expired.
+    # A peer that has missed the answer repeats its request, and is recognized by `joiner`, the hash of its own secret.
+    # It gets the same result until `RETENTION_MS` after the token has expired.
     for peer, joiner in token.joined.items():
         if compare_digest(joiner, command.joiner) and token.until_age + RETENTION_MS > store.age:
             return Done([peer, token.role])

@@ -47,6 +47,7 @@ def change(store: Store, command: ChangeValue) -> Done:
 
 def plan_changes(store: Store, writes: list[Change]) -> KvChanges:
     """Validate a batch of writes, and return the record that each key will have. The state is not modified."""
+    # Reject the batch if one of its namespaces belongs to another shard.
     check_owned(store, [write.namespace for write in writes])
     changes = KvChanges()
     for write in writes:

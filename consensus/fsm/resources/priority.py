@@ -45,7 +45,7 @@ SMOOTHING_BITS = 3
 
 def record_run_time(store: Store, task: Task) -> None:
     """Add a successful attempt to the moving average of its handler's run time."""
-    # This equals `task.current_handler`, but saves the call of that property for a task without a runtime.
+    # The attempt may have run the task's failure handler, but only if `runtime` is set. The test saves a property call.
     handler = task.handler if task.runtime is None else task.current_handler
     duration = attempt_duration_ms(task, store.now.stamp) << FRACTION_BITS
     known = store.run_times.records.get(handler)
@@ -224,14 +224,16 @@ def urgency_of(store: Store, task: Task) -> Urgency:
 
 
 def _inherit(store: Store, task: Task, urgency: Urgency) -> bool:
-    """Let `task` inherit the priority and deadline of a dependent task, and return whether anything changed."""
+    """Let `task` inherit each value of a dependent's `urgency` that is more urgent, and return whether any changed.
+
+    The values are the priority, the time by which a task must start (`latest_ms`, or 0 without a deadline), and the
+    expected run time of the longest chain of dependents (`tail_ms`).
+    """
     old = (task.runtime or EMPTY_RUNTIME).inherited
-    # `latest_ms` is the time by which a task must start, or 0 if there is no deadline. This task must finish before the
-    # dependent starts, so its own run time is subtracted.
+    # This task must finish before the dependent starts, so its own run time is subtracted.
     latest_ms = max(1, urgency.latest_ms - expected_ms(store, task.current_handler)) if urgency.latest_ms else 0
     is_higher = urgency.priority > effective_priority(task)
     # Small changes to the two times are ignored, because each change is passed on through the whole graph.
-    # `tail_ms` is the expected run time of the longest chain of dependents.
     is_longer = urgency.tail_ms >= old.tail_ms + max(STEP_MS, old.tail_ms // 4)
     is_nearer = bool(latest_ms) and (not old.latest_ms or latest_ms <= old.latest_ms - STEP_MS)
     if not (is_higher or is_longer or is_nearer):

@@ -28,8 +28,9 @@ MAX_VISITS = 10_000
 def recompute_priorities(store: Store) -> None:
     """Recompute the inherited priority and deadline of each task whose dependents changed in this log entry.
 
-    This empties `store.stale_priorities`. Tasks that the budget does not reach keep their old values, and are not
-    queued for a later entry.
+    This empties `store.stale_priorities`, which lists these tasks, and updates the inherited values in `task.runtime`.
+    Each task and each of its dependents uses one of `MAX_VISITS` visits. The tasks that are left when the visits run
+    out keep their old values, and are not queued for a later entry.
     """
     stack = [*store.stale_priorities]
     store.stale_priorities = {}
@@ -59,6 +60,7 @@ def _recompute(store: Store, task: Task, waiting: Iterable[int]) -> bool:
     highest = max((urgency.priority for urgency in urgencies), default=task.priority)
     priority = highest if highest > task.priority else None  # None means that the task inherits no priority.
     tail_ms = max((urgency.tail_ms for urgency in urgencies), default=0)
+    # A `latest_ms` of 0 means that there is no deadline, so a computed time is at least 1.
     latest_ms = min((max(1, urgency.latest_ms - run_ms) for urgency in urgencies if urgency.latest_ms), default=0)
 
     old = (task.runtime or EMPTY_RUNTIME).inherited

@@ -95,7 +95,8 @@ def _existing(store: Store, name: str) -> RolloutRecord:
 def assign_variants(store: Store, task: Task) -> None:
     """Record which handler version a starting attempt uses, and which rollouts give it their new variant."""
     if task.runtime is not None and (pinned := pinned_version(store, task)):
-        # A workflow also keeps its feature flags, or its replay would diverge.
+        # A workflow is pinned to the version with which it began its journal. It also keeps its earlier variants, which
+        # its code can read as feature flags, or its replay would diverge.
         task.runtime.variants = task.runtime.variants.with_version(pinned)
         return
     if task.runtime is not None and not store.rollouts.records:
@@ -188,7 +189,11 @@ def _count(store: Store, rollout: RolloutRecord, stats: VariantStats, task: Task
 
 
 def _roll_back_if_failing(store: Store, rollout: RolloutRecord) -> None:
-    """Roll a rollout back if its new variant breaks the rule, and fails more often than the old one."""
+    """Roll a rollout back if its new variant has recently failed too often, and more often than the old one.
+
+    `rollout.rule` sets the time window, and the number and percentage of failures that are too many. A rollout without
+    a rule is never rolled back automatically.
+    """
     rule = rollout.rule
     elapsed = store.now.elapsed
     if rule is None:

@@ -75,13 +75,15 @@ def activate(store: Store, command: ActivateShard) -> None:
 def _take_over(store: Store, local: ShardRecord, recovery_ms: int) -> ShardRecord:
     """Return the record of a shard whose recovered group replaces the group that is known to serve it.
 
-    The group with the highest generation serves a shard. A generation is normally the Unix time of the recovery. This
-    also raises the counters of fencing tokens and key-value versions above those of all earlier generations.
+    `local` is this shard's current record. The Raft group with the highest *generation* serves a shard, so this group
+    gets a higher one, normally the Unix time of the recovery (`recovery_ms`). The function also raises the counters of
+    fencing tokens and key-value versions above those of all earlier generations.
     """
     known_generation = local.groups.get(local.name, local.group).generation
     if recovery_ms > known_generation:
         generation = recovery_ms
     else:  # A clock was wrong at this or an earlier recovery, but the generation must still rise.
+        # `FALLBACK_JUMP` is a number of fencing tokens. The division converts it to milliseconds of generation.
         generation = min(known_generation + FALLBACK_JUMP // TOKENS_PER_MS, MAX_GENERATION)
     store.now.fence = max(store.now.fence, token_floor(generation))
     store.now.version = max(store.now.version, token_floor(generation))
@@ -125,8 +127,9 @@ def transfer(store: Store, command: TransferNamespace) -> None:
     """Give a namespace without data to another shard.
 
     The owner record includes this shard's latest fencing token and key-value version, so that the recipient can
-    continue above them. The command is rejected if the namespace has data, or if the proposer's search of the history
-    for its tasks is outdated.
+    continue above them. The command is rejected if the namespace has data. The history is not replicated state, so the
+    proposer has searched it for the namespace's finished tasks. The command is also rejected if that search, made at
+    the log index `lookup_index`, may have missed a task that has moved to the history since.
     """
     namespace = command.namespace
     now = store.now
@@ -165,7 +168,8 @@ def record_owners(store: Store, command: RecordOwners) -> None:
         if record.epoch > _epoch_of(store, record.namespace):
             _put_owner(store, record)
             if record.owner == local.name:
-                # The namespace's tokens and versions must keep increasing in this shard.
+                # The namespace's tokens and versions must keep increasing in this shard. The upper limit leaves this
+                # shard enough numbers for its own use.
                 now.fence = max(now.fence, min(record.fence, MAX_INHERITED_TOKEN))
                 now.version = max(now.version, min(record.version, MAX_INHERITED_TOKEN))
 

@@ -53,14 +53,15 @@ def blocking_reason(store: Store, task: Task, session: PeerSession | None) -> st
     if session is None:
         serving = [other for other in store.sessions.records.values() if task.current_handler in other.info.handlers]
         return blocking_reason_among(store, task, [other for other in serving if has_version(store, other, task)])
-    # The caller has chosen the peer, so only the task's own requirements remain to be checked.
+    # The caller must check that this peer has the task's code. Only resources (`requires`) and placement constraints
+    # (`where`) are checked here.
     if task.options is None or not (task.options.requires or task.options.where):
         return ""
     return blocking_reason_among(store, task, (session,))
 
 
 def blocking_reason_among(store: Store, task: Task, sessions: Iterable[PeerSession]) -> str:
-    """Return why none of some peers that have the task's code can start it, or "" if one can."""
+    """Return why no peer in `sessions` can start the task, or "" if one can. All of them must have its code."""
     suitable = [session for session in sessions if is_suitable(session, task)]
     if not suitable:
         return NO_SUITABLE_PEER

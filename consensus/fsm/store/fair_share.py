@@ -5,7 +5,7 @@ A member is a namespace or queue, and it is active while it has ready tasks. A g
 Invariants:
 - Each member has a virtual time, which every grant advances by `SCALE / weight`. The member with the lowest virtual
   time goes first.
-- The clock is the virtual start time of the latest grant. A member that becomes active starts no earlier than the
+- The clock is the highest virtual start time of any grant. A member that becomes active starts no earlier than the
   clock, so it earns no credit while idle. A new member waits for at most one grant to each other member.
 - An active member that could not be served, for example because no peer had its handlers, can catch up by at most
   `MAX_LAG`.
@@ -55,6 +55,7 @@ class FairScheduler(Generic[C]):
         self._shares = shares
         self._namespace = namespace
         self._clock_key = ("clock", "", "") if namespace is None else ("queue_clock", namespace, "")
+        """The key under which `shares`, the replicated table of virtual times, stores `clock`."""
         self.clock = 0
         """The highest virtual time at which a task has started. A member that becomes active starts no earlier."""
         self.members: dict[str, C] = {}
@@ -156,8 +157,8 @@ class FairScheduler(Generic[C]):
         return self._merge_keys(self._order(names), keys_of, weight_of)
 
     def _order(self, names: Collection[str]) -> Iterable[tuple[int, str]]:
-        """Return (virtual time, name) of the named members, least served first."""
-        # Sorting a few names is cheaper than filtering the index of all members.
+        """Return (virtual time, name) of the named members, which must be active, least served first."""
+        # `_active` has all active members in this order, but sorting a few names is cheaper than filtering it.
         if SORT_COST * len(names) < len(self.members):
             return sorted([(self.members[name].virtual_time, name) for name in names])
         return (member for member in self._active if member[1] in names)
@@ -165,7 +166,7 @@ class FairScheduler(Generic[C]):
     def _merge_keys(
         self, order: Iterable[tuple[int, str]], keys_of: Callable[[C], Iterator[int]], weight_of: Callable[[str], int]
     ) -> Iterator[int]:
-        """Yield the sort keys of several members' ready tasks, as if each task were started and charged in turn.
+        """Yield the sort keys of several members' ready tasks, as if each task were granted when it is yielded.
 
         `order` has the members, least served first. Each is examined only when its turn comes, so that taking a few
         keys is cheap however many members there are.

@@ -62,6 +62,7 @@ class HistoryTables:
         self.index = HistoryIndex()
         self.shares = StateTable[ShareId, HistoryShare](HistoryShare, "id", index=self.index.adjust)
         self.blob_rows = StateTable[int, HistoryBlobs](HistoryBlobs, "end_seq", index=blobs.count_history)
+        """The blobs to which rows of the history refer, by `end_seq`, which is a row's position in the history."""
         self.purged = StateTable[int, PurgedBlock](PurgedBlock, "block")
         """A bitmap of the purged tasks by `end_seq`, in blocks."""
 

@@ -74,8 +74,8 @@ class TaskTimers:
         timer = task.due_ms << SEQ_BITS | task.seq  # This is `with_seq`, inlined because every attempt needs it.
         if change > 0:
             timers.add(timer)
-            # Only a timeout needs this call, because housekeeping checks `delays` and `starts` after every log entry.
-            # Their times are on other clocks, but can at worst cause an early check.
+            # Housekeeping skips `attempts` until the earliest time passed to `expect`. It always checks `delays` and
+            # `starts`, so the call is needless for them. Their times, on other clocks, at worst cause an early check.
             self.expect(task.due_ms)
         else:
             timers.remove(timer)
@@ -108,7 +108,7 @@ class TaskTimers:
     def stop_expiry(self, task: Task) -> None:
         """Remove the expiry time of a task that starts, because only a task that has never started can expire.
 
-        The caller must have marked the task as changed.
+        This changes `task` in place, so the caller must have announced the change with `store.tasks.touch`.
         """
         if task.runtime is not None and task.runtime.limits.expires_at_ms:
             with self.edit_limits(task) as runtime:

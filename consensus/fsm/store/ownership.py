@@ -12,8 +12,11 @@ def is_replaced(store: Store) -> bool:
 
 
 def check_owned(store: Store, namespaces: Iterable[str]) -> None:
-    """Reject a command unless this shard owns all the namespaces. An unsharded cluster owns every namespace."""
-    local = store.shard.records.get("")
+    """Reject a command unless this shard owns all the namespaces and is in service.
+
+    A namespace without an owner record belongs to the default shard. An unsharded cluster owns every namespace.
+    """
+    local = store.shard.records.get("")  # The table's only record describes this shard. An unsharded cluster has none.
     if local is None:
         return
     for namespace in namespaces:

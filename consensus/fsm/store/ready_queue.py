@@ -66,13 +66,14 @@ class QueueNode:
 def _merge_classes(
     by_handler: Mapping[str, Iterable["SchedulingClass"]], handlers: Collection[str], select: ClassFilter, fence: int
 ) -> Iterator[int]:
-    """Yield the sort keys of one queue's tasks for `handlers` that pass `select`, in the order of their starts.
+    """Yield the sort keys of one queue's tasks for `handlers`, in the order in which the tasks should start.
 
-    So that no kind of task starves, workflows and their children take turns with plain tasks. Workflows that timers
-    have woken then take turns with all of those.
+    `select` returns the keys to include from a scheduling class, or None to skip the class. So that no kind of task
+    starves, workflows and their children alternate with plain tasks of the same priority. That sequence in turn
+    alternates with the workflows that timers have woken.
 
     `fence` is the latest fencing token, which every start changes. `is_turn(fence, 2)` hashes it into a deterministic
-    coin toss, which decides who has the first turn.
+    coin toss, which decides whether the second sequence of `_take_turns` may overtake the first for the first place.
     """
     # Iterate over the shorter collection, because a peer may have thousands of handlers.
     names = handlers if len(handlers) <= len(by_handler) else filter(handlers.__contains__, by_handler)
@@ -192,6 +193,7 @@ class ReadyQueue:
         self._shares = shares
         self._weight_of = weight_of
         self._last_fence = last_fence
+        """Every start changes this token, so its hash decides which of two alternating groups of tasks goes first."""
         self._scheduler: FairScheduler[NamespaceNode] = FairScheduler(shares, None)
         self._namespaces: dict[str, NamespaceNode] = {}
         self._classes: dict[ClassKey, SchedulingClass] = {}
@@ -254,6 +256,8 @@ class ReadyQueue:
         """Create the scheduling class of a task, and its queue and namespace if they are new."""
         parent = self._namespace_node(task.namespace)
         queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
+        # Every class is sorted by `start_key`. Workflows and their children also need an index by `order_key`, because
+        # their two keys differ.
         by_wait: SortedInts | None = SortedIndex() if is_workflow_work(task) else None
         task_class = self._classes[key] = SchedulingClass(task.current_handler, queue, task.is_woken_by_timer, by_wait)
         queue.by_handler.setdefault(task_class.handler, []).append(task_class)
@@ -296,19 +300,25 @@ class ReadyQueue:
         fence = self._last_fence()
 
         def merge_queues(namespace: NamespaceNode) -> Iterator[int]:
-            """Merge the sort keys of a namespace's selected queues, in the order of fair sharing."""
+            """Merge the sort keys of a namespace's selected queues, in the order of fair sharing.
+
+            Within a queue, some kinds of task take turns. `fence` serves only as a coin toss for the first turn.
+            """
             classes_by_queue = among[namespace.name]
             return namespace.scheduler.iter_keys(
-                classes_by_queue,
-                lambda queue: _merge_classes(classes_by_queue[queue.name], handler_names, select, fence),
-                partial(weight_of, namespace.name),
+                names=classes_by_queue,
+                keys_of=lambda queue: _merge_classes(classes_by_queue[queue.name], handler_names, select, fence),
+                weight_of=partial(weight_of, namespace.name),
             )
 
         sort_keys = self._scheduler.iter_keys(among, merge_queues, lambda namespace: weight_of(namespace, ""))
         return (key & SEQ_MASK for key in sort_keys)  # The low bits of a sort key are the task's sequence number.
 
     def head(self, handlers: Collection[str], limit: int, select: ClassFilter) -> list[int]:
-        """Return the sequence numbers of the first `limit` tasks for `handlers` that pass `select`, in any class."""
+        """Return the sequence numbers of the next `limit` tasks for `handlers`, in the order in which they start.
+
+        `select` is called with the sort keys of each scheduling class, and returns those to include.
+        """
         every_class = ClassSelection()
         for task_class in self.list_classes():
             every_class.include(task_class, True)
@@ -365,7 +375,12 @@ class ReadyQueue:
         self._loading = True
 
     def end_loading(self) -> None:
-        """Complete a restore by giving each namespace and queue its stored virtual time."""
+        """Complete a restore by giving each namespace and queue its stored virtual time.
+
+        Virtual time measures the service that a namespace or queue has received. One scheduler orders the namespaces,
+        and each namespace has another for its queues. `restore_idle` handles those without ready tasks. `restore`
+        handles the others, and the scheduler's clock, which is the lowest virtual time that a newly active one gets.
+        """
         self._loading = False
         for (kind, namespace, queue), share in sorted(self._shares.records.items()):
             if kind == "namespace":
@@ -373,7 +388,6 @@ class ReadyQueue:
             elif kind == "queue":
                 self._namespace_node(namespace).scheduler.restore_idle(queue, share.virtual_time)
             elif kind == "queue_clock":
-                # This record has the highest virtual time at which a task of the namespace's queues has started.
                 self._namespace_node(namespace)  # Create its scheduler, so that the loop below restores the clock.
         self._scheduler.restore()
         for parent in self._namespaces.values():
@@ -393,7 +407,8 @@ def _class_key(task: Task) -> ClassKey:
     """
     options = task.options
     if options is None:
-        key: ClassKey = (task.namespace, task.queue, task.handler)  # Only a task with options has a failure handler.
+        # `current_handler` differs from `handler` only while a failure handler is active, which requires options.
+        key: ClassKey = (task.namespace, task.queue, task.handler)
     else:
         key = (task.namespace, task.queue, task.current_handler)
         key += (tuple(sorted(options.requires.items())), options.where)

@@ -249,7 +249,7 @@ class Store(Tables):
         """
         self.output = ApplyResult()
         self.early_notifications = 0
-        """The number of notification steps that the claims in the current log entry have performed."""
+        """How often claims in this log entry have called `dependencies.notify_next` to unblock their tasks at once."""
         self.is_routine = True
         """Whether the current log entry has only `dispatch.ROUTINE` commands, which a follower may apply late."""
         self.next_runs: list[NextRun] = []
@@ -320,8 +320,9 @@ class Store(Tables):
 
     def begin_entry(self) -> None:
         """Prepare for the changes of one log entry, and reset the attributes that describe only the current entry."""
-        # Every entry changes `now`, which is the only record of this table and has the key "".
+        # Every entry changes `self.now`, so mark it as changed. It is the only record in `counters`, with the key "".
         self.counters.touch("")
+        # Until `end_entry`, a packed task that is read stays unpacked, because the reader may change it.
         self.tasks.records.is_applying = True
         self.output = ApplyResult()
         self.level = self.now.level
@@ -341,7 +342,11 @@ class Store(Tables):
                 self.rehash()
 
     def derive_unused_id(self, origin: TaskId, label: str) -> TaskId:
-        """Return an ID that no task has, for a new run of a workflow. All peers derive the same one."""
+        """Return an ID that no task or journal has, for a new run of a workflow.
+
+        The ID is derived from a hash of `origin` and `label`, so all peers get the same one. If it is taken, it is
+        hashed again.
+        """
         run = ulid.derive(origin, label, self.now.id_key)
         while self.knows_task(run) or run in self.workflows.journals.records:
             run = ulid.derive(run, "run", self.now.id_key)
@@ -517,9 +522,9 @@ class Store(Tables):
             self.graph.adjust_dependent(task, change)
 
     def _count_task(self, task: Task, change: int) -> None:
-        """Count a task towards the quota of its namespace and towards `live_bytes`.
+        """Add an unfinished task to its namespace's counts and to `_task_bytes`, or remove it if `change` is -1.
 
-        A started workflow is also counted in `workflows`, and its published values add to its size.
+        A workflow that has a journal is also counted as a workflow. Published values add to a workflow's size.
         """
         counts = self.namespace_counts.get(task.namespace)
         if counts is None:
@@ -584,11 +589,13 @@ class Store(Tables):
             self.throttle_index.adjust_ready(task, throttle_key, change)
 
     def _index_stopping(self, attempt: StoppingAttempt, change: int) -> None:
-        """Let a stopping attempt keep what it has used, and keep the tasks that must wait for it out of the queue.
+        """Add a stopping attempt to the indexes if `change` is 1, or remove it if `change` is -1.
 
-        A stopping attempt is no longer current, but its handler may still be running.
+        Its handler may still be running, so it counts towards its namespace's quota, its schedule's runs, its peer's
+        resources and its throttle. Its own task, and any other with its unique key, must wait until it has stopped.
         """
-        # `stopping_counts` decides where a ready task is indexed, so those tasks leave their indexes while it changes.
+        # `_index_ready` reads `stopping_counts` to keep the waiting tasks out of the ready queue. They are therefore
+        # removed from the indexes under the old counts, and added again under the new ones.
         waiting = self._list_ready_behind(attempt)
         for task in waiting:
             self._index_ready(task, -1)

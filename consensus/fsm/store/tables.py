@@ -94,7 +94,7 @@ class StateTable(Generic[K, R]):
 
     @contextmanager
     def edit(self, record: R) -> Iterator[None]:
-        """Let the caller change a record's indexed fields."""
+        """Remove a record from the indexes while the caller changes its indexed fields, and then add it again."""
         assert self.index is not None, "use `touch` for a table without indexes"
         self.touch(self.key_of(record))
         self.index(record, -1)
@@ -133,7 +133,7 @@ class StateTable(Generic[K, R]):
         return change
 
     def _touch_and_save(self, key: K) -> None:
-        """Mark a record as changed, and first save the value that it had when the snapshot began."""
+        """Implement `touch` during a snapshot: mark a record as changed, and save its old value for the snapshot."""
         if key in self.touched:
             # The snapshot began with no touched records, so this one has been saved already.
             return
@@ -167,7 +167,10 @@ class TaskTable(StateTable[TaskId, Task]):
         return task if isinstance(task, bytes) else encode(task)
 
     def rehash(self) -> int:
-        """Like `StateTable.rehash`, but also pack the waiting tasks if there are many."""
+        """Hash the touched tasks, and return by how much the sum of all task hashes has changed.
+
+        If the table is large, also pack the touched tasks that are small and not running.
+        """
         records = self.records
         hashes = self.hashes
         seed = xxh3_64_intdigest(self.name.encode())

@@ -19,7 +19,11 @@ PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full",
 class UniqueKeys:
     """The unfinished tasks that have each unique key.
 
-    Invariant: a task with a unique key is in `waiting` if it has a `key_turn`, and otherwise in `holders`.
+    A task is identified by its sequence number, `seq`. Its `key_turn` is its position among the tasks that wait for the
+    key, or 0 if it does not wait.
+
+    Invariant: a task with a unique key is in `waiting` if it has a `key_turn`, which is its position in the queue for
+    the key. Otherwise, it is in `holders`.
     """
 
     def __init__(self) -> None:
@@ -109,7 +113,7 @@ class HeldTasks:
     def adjust(self, task: Task, change: int) -> None:
         """Update the indexes for a task that enters a state (`change` is 1) or leaves one (-1).
 
-        A task is added when it enters a state in which it is held. It is removed when it leaves a state.
+        A task is added only if it is held in the new state. Its *root* is its topmost ancestor, which `lineage` names.
         """
         reason = task.reason if change > 0 and is_held(task) else None  # `set_in_group` removes the task for None.
         # A task that leaves its state is removed from `parked` whatever its current reason is.

@@ -46,7 +46,11 @@ class TaskRecords(MutableMapping[TaskId, Task]):
         self.stored: dict[TaskId, Task | bytes] = {}
         """Each task or its packed form. Only this class changes it."""
         self.packed_forms: dict[TaskId, bytes] = {}
-        """The packed form of each task that was unpacked, until the task is hashed or packed again."""
+        """The old encoding of each task that a read has unpacked.
+
+        `trim_cache` reuses it to pack an unchanged task again, and `TaskTable.rehash` computes the previous hash of a
+        changed task from it. Either one removes it.
+        """
         self.seqs = IdIndex()
         """The ID of each task, packed or not, in the order of `seq`."""
         self.by_seq = TasksBySeq(self)

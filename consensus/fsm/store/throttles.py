@@ -65,7 +65,10 @@ class ThrottleQueue:
 
 
 class ThrottleIndex:
-    """The queues of the throttles, which admit tasks to the ready queue. `elapsed` is cluster monotonic time (ms)."""
+    """The queues of the throttles, which admit tasks to the ready queue.
+
+    The `elapsed` parameter of `start` and `wake` is the cluster's monotonic time in milliseconds.
+    """
 
     def __init__(self, table: StateTable[ThrottleKey, ThrottleState], ready: ReadyQueue, by_seq: TasksBySeq) -> None:
         self._table = table
@@ -162,6 +165,7 @@ class ThrottleIndex:
         """
         key = queue_key_of(task)
         state = self._table.records.get(key) if key is not None else None
+        # `state.starts` is the number of starts that the rate limit allows per period, or 0 if there is no limit.
         if key is None or state is None or not state.starts:
             return
         self._table.touch(key)
@@ -222,11 +226,12 @@ class ThrottleIndex:
         state = self._table.records[key]
         queue = self._queues[key]
         capacity = _capacity(state, queue)
+        # `queue.waiting` has all the throttle's ready tasks. The first `queue.admitted` are in the ready queue, and the
+        # others are counted in `held_back`. The loops below move that boundary to `capacity`.
         self.held_back.adjust(state.namespace, queue.admitted - capacity)
         # If the throttle has ready tasks and admits none, its holders may be waiting for them, which is a deadlock.
         if queue.waiting.head and not capacity:
             self.suspect(key)
-        # The first `admitted` tasks of `waiting` are in the ready queue. Move that boundary until it is at `capacity`.
         while queue.admitted > capacity:
             queue.admitted -= 1
             self._ready.adjust(self._by_seq[seq_in(queue.waiting[queue.admitted])], -1)
@@ -310,9 +315,9 @@ def _find_next_check(state: ThrottleState, queue: ThrottleQueue, *, is_idle: boo
     if is_idle:
         return state.recent[0] + state.per_ms
     if queue.admitted >= len(queue.waiting):
-        return None
-    # `recent` has the start times, oldest first. After the limit is lowered, it can exceed the limit. With 5 starts and
-    # a limit of 3, no task is admitted until the third oldest, `recent[2]`, has left the window.
+        return None  # The throttle holds back no task.
+    # `recent` has the start times, oldest first. It can have more than the limit, `state.starts`, if that was lowered.
+    # With 5 starts and a limit of 3, no task is admitted until the third oldest, `recent[2]`, has left the window.
     surplus = max(0, len(state.recent) - state.starts)
     return state.recent[surplus] + state.per_ms
 

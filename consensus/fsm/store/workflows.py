@@ -81,8 +81,9 @@ class WorkflowTables:
 
     def pop_child_to_cancel(self, abandoned: AbandonedChildren) -> TaskId:
         """Remove and return the next child of an ended workflow that housekeeping has yet to cancel."""
-        # The ended workflow may still hold a throttle. `self.abandoned.edit` would release that throttle while it
-        # reindexes the record, and an unused throttle is deleted. The `abandoning` index is therefore updated by hand.
+        # `self.abandoned.edit` would briefly remove the record from all indexes. That would release any throttle that
+        # the ended workflow still holds, and an unused throttle is deleted. This method therefore updates only
+        # `abandoning`, the index of the workflows that have children left to cancel.
         self.abandoned.touch(abandoned.parent)
         child = abandoned.to_cancel.pop()
         if not abandoned.to_cancel:

@@ -40,7 +40,7 @@ from quorate.scheduling.model.task import Task, TaskError
 def finish(store: Store, command: Finish) -> Done | None:
     """Commit the outcome of an attempt and its staged effects, if its fencing token is still current.
 
-    If an effect is rejected, the attempt fails instead, and the result names the reason. Otherwise return None.
+    If an effect is rejected, fail the attempt instead, and return a `Done` with the error code. Otherwise return None.
     """
     task = check_fence(store, command)
     outcomes = [op for op in command.ops if isinstance(op, OutcomeOp)]
@@ -53,8 +53,9 @@ def finish(store: Store, command: Finish) -> Done | None:
         if not isinstance(outcome, SetResult):
             raise Rejection("malformed.effects_without_result", field="ops")
         failure = effects.commit(store, task, [op for op in command.ops if not isinstance(op, OutcomeOp)])
-    # A peer that reports a timeout or requeues all its tasks does not wait for the handler to stop, so the attempt
-    # keeps its locks until then. Effects come only with a result, which means that the handler has returned.
+    # `is_running` means that the peer has not waited for the handler to stop, as when it reports a timeout or requeues
+    # all its tasks. The attempt then keeps its locks until the handler stops. A command with effects is exempt: it has
+    # a result, so the handler has returned.
     if command.is_running and not has_effects:
         transitions.keep_until_stopped(store, task, needs_stack=False)
     elif store.leases.requests:  # There is nothing to release if no lease has a lock ticket or a barrier arrival.
@@ -104,7 +105,7 @@ def _accept_cancellation(store: Store, task: Task) -> None:
     if record.cancellation_error is None:
         endings.cancel(store, task, record.cancellation or "", has_stopped=True)
     else:
-        failures.fail_task(store, task, record.cancellation_error, "", "deadline", has_stopped=True)
+        failures.fail_task(store, task, record.cancellation_error, reason="", failure="deadline", has_stopped=True)
 
 
 def cancel(store: Store, command: Cancel) -> None:
@@ -128,7 +129,7 @@ def make_ready(store: Store, command: MakeReady) -> None:
     """Take a task out of the `held` state so that it can run.
 
     This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold. If the
-    task is a workflow, its children that a deploy or a lost value has stalled are released too.
+    task is a workflow, its children that are held because of a divergence or a lost blob are released too.
     """
     task = transitions.live_task(store, command.task)
     if not is_held(task):
@@ -170,8 +171,9 @@ def set_priority(store: Store, command: SetPriority) -> None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
         update_boost(store, task)
     record_event(store, task, "prioritized", str(command.priority))
-    # The dependencies inherit a higher priority at once.
-    first_new_seq = store.now.seq + 1  # No existing task counts as newly submitted.
+    # The dependencies inherit a higher priority at once. `propagate_urgency` does not recurse into newly submitted
+    # tasks, so it is given a sequence number that no task has reached.
+    first_new_seq = store.now.seq + 1
     propagate_urgency(store, [task], first_new_seq)
     # If the priority was lowered, the inherited priorities are recomputed at the end of the log entry.
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))

@@ -56,8 +56,8 @@ def append(store: Store, task: Task, checkpoint: Checkpoint, *, is_final: bool =
     if is_final:
         record.final = record.last
     if record.chosen and task.fence > record.chosen_at:
-        # This attempt began after an operator chose a checkpoint, and resumed from it. The checkpoints after the chosen
-        # one belong to an abandoned run.
+        # `chosen_at` is the fencing token that was the latest when an operator chose a checkpoint. This attempt began
+        # later, so it has resumed from that checkpoint, and its progress replaces the checkpoints after that one.
         record.saved = [saved for saved in record.saved if saved.number <= record.chosen]
         record.chosen = 0
         record.chosen_at = 0
@@ -75,8 +75,10 @@ def reject_checkpoint(store: Store, command: RejectCheckpoint) -> None:
     """Exclude a checkpoint from future resumes, and record the reason in the task's timeline."""
     task = check_fence(store, command)
     _, saved = _find(store, command)
+    # Mark both records as changed, because the checkpoint and the task's timeline are updated in place.
     store.checkpoints.touch(task.id)
     store.tasks.touch(task.id)
+    # `rejected` holds the reason. It must not be empty, which would mean that the checkpoint is usable.
     saved.rejected = command.reason[:DETAIL_CHARS] or "rejected"
     detail = coded("checkpoint.invalid", number=command.number, reason=saved.rejected)
     record_event(store, task, "checkpoint_rejected", detail)
@@ -93,7 +95,8 @@ def restore_from(store: Store, command: RestoreCheckpoint) -> None:
     # by a fencing token above `chosen_at`, so an attempt that is already running does not end the choice.
     record.chosen = saved.number
     record.chosen_at = store.now.fence
-    # If the task has failed, the choice exists only in the replicated copy of its archive, so keep that for the retry.
+    # If the task has failed, `record` belongs to a temporary copy of its archive in the replicated state. The archive
+    # in the history never changes, so the copy must be kept until the retry, or the choice would be lost.
     archive.keep_copy(store, command.task)
     task = store.tasks.records.get(command.task)
     if task is not None:

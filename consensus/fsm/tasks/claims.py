@@ -29,6 +29,8 @@ def claim(store: Store, command: Claim) -> Done:
     """Grant ready tasks to a peer. The result has one fencing token per task, or "" if that task was not granted.
 
     The command names each task with the number of attempts that the peer has seen, so that an outdated claim fails.
+    If a task's arguments do not fit the handler version that a rollout selects, the command also names the version to
+    use instead. A granted workflow additionally begins or continues its journal.
     """
     session = store.session_of(command)
     tasks = store.tasks.records
@@ -36,7 +38,8 @@ def claim(store: Store, command: Claim) -> Done:
     for task_id, attempts in command.tasks:
         task = tasks.get(task_id)
         if task is not None and task.state is BLOCKED:
-            # Its last dependency may have ended earlier in this log entry.
+            # The last dependency may have ended earlier in this log entry. Housekeeping would make the task ready only
+            # after the entry, which is too late for this claim.
             notify_early(store, task)
         if task is None or task.state is not READY or task.started_attempts != attempts:
             fences.append("")
@@ -44,7 +47,8 @@ def claim(store: Store, command: Claim) -> Done:
         # A task without a `runtime` cannot be in its failure handler, so its `current_handler` is its `handler`.
         handler = store.handlers.records.get(task.handler if task.runtime is None else task.current_handler)
         if handler is not None and handler.declared is not None and handler.declared.options is not None:
-            # This precedes `_is_blocked`, so that a newly adopted throttle can hold back this very claim.
+            # The task may lack its handler's throttle, for example because it was submitted before the declaration.
+            # It gets that throttle before `_is_blocked` is checked, so that the limit already applies to this claim.
             _adopt_throttle(store, task, handler.declared.options.throttle)
         version = command.versions.get(task_id, "")
         if session.running >= session.slots or has_expired(store, task) or _is_blocked(store, task, session, version):
@@ -56,7 +60,7 @@ def claim(store: Store, command: Claim) -> Done:
             override_version(store, task, version)
         declared = None if handler is None else handler.declaration_on(session.peer)
         is_workflow = declared is not None and declared.is_workflow and not task.is_in_failure_handler
-        # A started workflow stays one, even on a peer that no longer declares it as one.
+        # Only a started workflow has a pinned version. It stays a workflow even if this peer declares it otherwise.
         if is_workflow or pinned_version(store, task):
             runs.begin_attempt(store, task)
         fences.append(str(task.fence))
@@ -97,7 +101,8 @@ def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) ->
 def withdraw(store: Store, command: WithdrawClaim) -> None:
     """Undo a claim. If it was delegated, make placement avoid its peer until that peer updates its session.
 
-    A delegated claim is one that another peer has made on behalf of the peer that was to run the task.
+    A delegated claim is one that another peer has made on behalf of the peer that was to run the task. Because
+    the attempt has not begun, the start is also refunded to the task's rate limit.
     """
     task = check_fence(store, command)
     session = store.sessions.records.get(task.peer)

@@ -66,7 +66,10 @@ def deadline_for_retry(store: Store, task: Task | NewTask) -> int:
 
 
 def remove_past_limits(store: Store, call: NewTask) -> NewTask:
-    """Return a call that a workflow repeats, without a deadline or an expiry time that has passed."""
+    """Return a copy of `call` in which the deadline and the expiry time are each cleared if they have passed.
+
+    A workflow repeats the call after a manual retry, and a limit in the past could end the new task before it starts.
+    """
     options = call.options
     if options is not None and 0 < options.expires_at_ms <= store.scheduling_ms:
         options = replace(options, expires_at_ms=0)
@@ -94,13 +97,16 @@ def restart_total_timeout(store: Store, task: Task) -> None:
 
 
 def enforce_total_timeout(store: Store, task: Task) -> None:
-    """Fail a task whose total timeout has expired, whether it is running or waiting."""
+    """Fail a running or waiting task whose total timeout has expired, or hold it if its recovery strategy says so.
+
+    The strategy's decision for a missed deadline also applies to this timeout.
+    """
     total_ms = task.options.total_timeout_ms if task.options is not None else 0
     error = TaskError.detected("TotalTimeout", coded("task.total_timeout", timeout_ms=total_ms))
-    is_held = decision_for(task, "deadline", "fail").action == "hold"
-    # A started workflow cleans up before it fails, unless a recovery strategy wants it held as it is.
-    if is_held or not runs.request_cancellation(store, task, "total_timeout", error):
-        fail_task(store, task, error, "", "deadline")
+    should_hold = decision_for(task, "deadline", default_action="fail").action == "hold"
+    if not should_hold and runs.request_cancellation(store, task, "total_timeout", error):
+        return  # The task is a started workflow, which cleans up before it ends.
+    fail_task(store, task, error, reason="", failure="deadline")  # This also applies a decision to hold the task.
 
 
 def enforce_deadline(store: Store, task: Task) -> None:

@@ -81,7 +81,8 @@ class StagedEffects(msgspec.Struct):
         self.kind = "release"
         self.releases = [self._held_ticket(op) for op in staged if isinstance(op, StagedRelease)]
         self.kind = "arrival"
-        # The key identifies these arrivals at their barriers, which ignore a repeated key.
+        # A barrier ignores an arrival with a repeated key. A workflow can commit several times in one attempt, so its
+        # key includes the number of the commit.
         key = self.lease if self.append_number is None else f"{self.lease}/{self.append_number}"
         for arrival in [op for op in staged if isinstance(op, StagedArrival)]:
             if any((arrival.namespace, arrival.name) == (other.namespace, other.name) for other in self.arrivals):
@@ -92,7 +93,8 @@ class StagedEffects(msgspec.Struct):
         self.events = [op for op in staged if isinstance(op, CustomEvent)]
 
     def _held_ticket(self, op: StagedRelease) -> LockTicket:
-        """Return the lock that a staged release names, or reject the release if this attempt does not hold it."""
+        """Return the ticket that a staged release names, or reject the release if this attempt is not the holder."""
+        # The attempt's own tickets only shorten the search, so `find_holder` may still return another owner's ticket.
         own_ticket_numbers = self.store.leases.requests.get(self.lease, [])
         ticket = find_holder(self.store, (op.kind, op.namespace, op.name), op.fence, own_ticket_numbers)
         if ticket is None or ticket.lease != self.lease:
@@ -108,7 +110,7 @@ class StagedEffects(msgspec.Struct):
                 remove_ticket(store, ticket, "released")
         for arrival in self.arrivals:
             # A barrier rejects an arrival that reuses the idempotency key of an earlier one of the same participant.
-            # `validate` does not check this. Other effects are already applied, so the arrival is skipped.
+            # `validate` does not check this, and it is too late to reject all effects, so only the arrival is skipped.
             with suppress(Rejection):
                 arrive(store, arrival)
         if self.changes is not None:

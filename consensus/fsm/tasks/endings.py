@@ -41,7 +41,7 @@ def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) 
     """Cancel an unfinished task at once.
 
     Unless `has_stopped`, the handler may still be running, so its attempt keeps its locks and resources until its peer
-    reports the stop.
+    reports the stop. That report adds the handler's stack to the task's error (`needs_stack`).
     """
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
@@ -56,10 +56,12 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     This runs for every task, so it saves function calls by first checking whether each optional feature is in use.
     """
     if task.runtime is not None:
+        # The plan is the action that was taken after the task's latest failure, if any. Record how it has turned out.
         close_plan(task, "ended")
     task.state = state
     task.ended_stamp = store.now.stamp
     if task.lineage is not None:
+        # Record whether the parent workflow is responsible for this failure, or needs this result for a retry.
         children.note_caller(store, task, task.lineage.parent)
     transitions.record_event(store, task, str(state), detail)
     if store.workflows.journals.records or store.workflows.abandoned.records:
@@ -67,6 +69,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     if store.checkpoints.records:
         discard_unneeded(store, task.id, state)
     if store.peer_failures.recovering:
+        # If a peer's failure has interrupted this task, the report of that failure now counts it as recovered.
         record_recovery(store, task)
 
     store.tasks.drop(task.id)
@@ -137,9 +140,9 @@ def cancel_gracefully(store: Store, task: Task, reason: str) -> None:
     cancel. It ends as failed, because only a failed task can be retried to read those signals.
     """
     if task.runtime is not None and task.runtime.summary.dropped_signals and task.error is not None:
-        transitions.keep_until_stopped(store, task, needs_stack=False)
-        fail(store, task, task.error, "")
-    elif not runs.request_cancellation(store, task, reason):
+        transitions.keep_until_stopped(store, task, needs_stack=False)  # The failure handler may still be running.
+        fail(store, task, task.error, reason="")
+    elif not runs.request_cancellation(store, task, reason):  # False means that the task has nothing to clean up.
         cancel(store, task, reason)
 
 

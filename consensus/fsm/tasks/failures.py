@@ -92,7 +92,7 @@ def fail_by_policy(
     else:
         delay_ms = next_retry_ms(task.retry, task.id, failures, error)
     planned = _built_in_plan(task, failure, None if is_final else delay_ms)  # Without a delay, there is no retry.
-    fail_attempt(store, task, error, None, planned)
+    fail_attempt(store, task, error, retry_ms=None, planned=planned)
 
 
 def _built_in_plan(task: Task, failure: FailureType, delay_ms: int | None) -> PlannedRecovery:
@@ -112,8 +112,9 @@ def fail_task(
 ) -> None:
     """Fail a task in any state for an external cause, such as a failed dependency. Run its failure handler, if any.
 
-    `failure` selects the recovery decision, which may hold the task instead. Unless `has_stopped`, a running attempt
-    keeps its locks and resources until its peer reports that the handler has stopped.
+    The task's recovery decision for this type of `failure` may hold it instead. Unless `has_stopped`, a running attempt
+    keeps its locks and resources until its peer reports that the handler has stopped. That report also adds the
+    handler's stack to the task's error.
     """
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
@@ -212,7 +213,7 @@ def _apply_decision(store: Store, task: Task, error: TaskError, planned: Planned
 
 
 def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecovery, reason: str) -> None:
-    """Hold a task that is not retried, start its failure handler or fail it.
+    """Handle a failure that is not retried: hold the task, start its failure handler, or end it as failed.
 
     If the failure handler itself has failed, the task ends with its original error. Otherwise, a task that ends here
     gets `error` and `reason`.
@@ -233,14 +234,14 @@ def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
     with store.timers.edit_limits(task) as runtime:
         runtime.failure_handler = FailureHandlerRun(is_active=True)
         runtime.limits = runtime.limits.without_total_timeout().without_expiry()
-    task.failures = 0
+    task.failures = 0  # From here on, this counts the failures of the failure handler.
     task.pending_dependencies = 0
     # A workflow has failed at this point, so its signals and children must not wait for the failure handler.
     signals.hand_over_unread(store, task, State.FAILED)
     closing.close_journal(store, task, has_succeeded=False)
     declared = store.declaration_of(task.current_handler)
     if runtime.has_journal and declared is not None and declared.compensates:
-        # The handler will undo the workflow's calls, so a retry cannot continue from their results.
+        # The failure handler will undo the workflow's calls. Record that a manual retry cannot use their results.
         runtime.note_obstacle("compensated")
     task.state = State.READY
     task.reason = ""

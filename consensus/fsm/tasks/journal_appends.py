@@ -42,7 +42,11 @@ NO_TASKS = StageTasks(())
 
 
 def append(store: Store, command: AppendJournal) -> Done:
-    """Apply one write of a running workflow."""
+    """Apply one write of a running workflow: append its records, and cancel the children that it has cancelled.
+
+    A write may also have side effects, such as new tasks or a signal. If it repeats a call after a manual retry, it is
+    rejected until the earlier task of that call has stopped.
+    """
     task = check_fence(store, command)
     if task.is_in_failure_handler:
         raise Rejection("not_a_workflow", task=task.id, handler=task.current_handler)
@@ -63,7 +67,7 @@ def append(store: Store, command: AppendJournal) -> Done:
     else:
         appends.check_stopped(store, task, calls)
         record = appends.append_records(store, task, command)
-        _settle_calls(store, record, command, {})
+        _settle_calls(store, record, command, repeated={})
     return Done()
 
 
@@ -90,9 +94,11 @@ def _append_with_side_effects(
     repeated_ids = [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     repeated = _find_repeated(store, record, command, repeated_ids)
     if repeated_ids:
+        # A deadline or expiry time that has passed since the original call would end the task before it starts.
         tasks = [remove_past_limits(store, new) if new.id in repeated_ids else new for new in stage.tasks]
         stage = replace(stage, tasks=tuple(tasks))
-        # The earlier tasks of these children have left the history, so they would start again from the beginning.
+        # `repeated` has only the earlier tasks that still exist. A child workflow whose task has left the history has
+        # lost its journal and would run its steps again, so it is rejected unless the operator has permitted that.
         forgotten = [new for new in new_children if new.id in repeated_ids and new.id not in repeated]
         appends.check_forgotten(store, record, forgotten)
     ignored = _find_ignored(store, command)
@@ -116,6 +122,7 @@ def _append_with_side_effects(
         _mark_ignored(store, child)
     record.children += [new.id for new in new_children]
     staged.apply(task)
+    # Record the results of repeated calls that have succeeded meanwhile, and cancel the children of cancelled calls.
     _settle_calls(store, record, command, repeated)
 
 
@@ -150,10 +157,10 @@ def _find_repeated(
         if task.state is not State.SUCCEEDED:
             # The task will run again, so it needs its archived journal and checkpoints.
             archive.check_restored(store, task)
-            # If it is unsafe to continue a child workflow from its retry point, the operator must have chosen where the
-            # parent's retry continues. That choice also covers the children.
+            # If the operator has chosen where the parent's retry continues, that choice also covers the children.
+            # Otherwise, reject a child workflow that cannot continue safely from its own retry point.
             if not record.has_choice:
-                check_choice(store, task, RetryPoint(), None)
+                check_choice(store, task, children=RetryPoint(), choice=None)
         found[call] = task
     return found
 
@@ -167,7 +174,8 @@ def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | No
     except Rejection as rejection:
         if rejection.outcome.reason != "not_found":
             raise
-    # The absence of a task counts only if the proposer's search was recent enough.
+    # The proposer searched its history at the log index `lookup_index`. If that was too early, the search may have
+    # missed the child, so reject the command instead of reporting that the child does not exist.
     store.check_lookup(lookup_index)
     return None
 
@@ -177,7 +185,8 @@ def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
 
     A child is ignored if its workflow has returned or restarted without reading its outcome. Operators normally do not
     see the failure of a child, because its workflow handles the failure. They must see that of an ignored child. The
-    result therefore has the children whose failure is hidden, and the unfinished children, which may still fail.
+    result therefore has the children that have passed an error to the workflow, and the unfinished ones, which may
+    still fail.
 
     Raise `Rejection` if a command that reports ignored children also has tasks or side effects.
     """

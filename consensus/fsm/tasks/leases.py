@@ -50,7 +50,11 @@ from quorate.scheduling.model.task import State, Task, TaskError, TaskId, attemp
 
 
 def report_stop(store: Store, command: ReportStop) -> None:
-    """Apply a peer's report on a stopping attempt, which brings the handler's stack, its end, or both."""
+    """Apply a peer's report on a stopping attempt.
+
+    The report can have the handler's stack trace, which is added to the task's error if that still needs one. It can
+    also say that the handler has stopped, which ends the attempt and releases its locks.
+    """
     attempt = store.stopping.records.get(command.task)
     if attempt is None or attempt.fence != command.fence:
         raise Rejection("stale_fence", field="fence", fence=command.fence, task=command.task)
@@ -141,8 +145,9 @@ def _losses_awaiting(store: Store, peer: str) -> list[PeerLoss]:
 def _correlate_with_earlier_losses(store: Store, peer: str) -> bool:
     """Stop blaming tasks for earlier peer failures that probably had the same cause as the failure of `peer`.
 
-    These are the failures after which `peer` showed no activity. Return whether there were any. Each lists the tasks
-    that were blamed for it in `counted`, which is emptied so that no blame is withdrawn twice.
+    A *loss* is the record of a peer failure. It *awaits* each other peer until that peer shows activity or fails too,
+    so the losses that still await `peer` are the ones in question. Return whether there were any. `loss.counted` lists
+    the blamed tasks, and is emptied so that no blame is withdrawn twice.
     """
     shared = _losses_awaiting(store, peer)
     for loss in shared:
@@ -165,7 +170,10 @@ def _stop_awaiting(store: Store, loss: PeerLoss, peer: str) -> None:
 
 
 def _uncount_loss(store: Store, task_id: TaskId) -> None:
-    """Withdraw the blame for one peer failure from a task, and release the task if that ends its quarantine."""
+    """Withdraw the blame for one peer failure from a task.
+
+    A task that is held ("quarantined") for reaching `poison_limit` becomes ready if it is now below that limit.
+    """
     task = store.tasks.records.get(task_id)
     if task is None or not task.peer_failures:
         return
@@ -215,7 +223,7 @@ def open_session(store: Store, command: OpenSession) -> None:
     else:  # The peer has restarted before its session expired, so its attempts are lost.
         lost, is_correlated = _lose_session(store, session, "replaced")
         _add_session(store, command, info)
-        # Create the report on the failure. `record_return` then adds to it that the peer is back.
+        # `assess` creates the report on the peer's failure. `record_return` adds to that report that the peer is back.
         assess(store, session, "restarted", lost, is_correlated)
     record_return(store, command.peer)
 
@@ -238,9 +246,10 @@ def _add_session(store: Store, command: OpenSession, info: PeerDescriptor) -> No
 
 
 def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> PeerDescriptor:
-    """Store the handler signatures and defaults that a peer published, and return `info` without them.
+    """Move a peer's declarations (signatures and defaults) to the handlers' records, and return `info` without them.
 
-    A shard retains the declared schedules in `info`, because it may receive their namespaces later.
+    The result also omits the peer's schedules, which the caller has already declared. Only a sharded cluster keeps
+    them, because this shard must declare them again if their namespaces are transferred to it later.
     """
     served = frozenset(info.handlers)
     for declared in info.declared:
@@ -265,8 +274,8 @@ def _replace_declaration(store: Store, handler: HandlerRecord, peer: str, declar
     previous_throttle = handler.throttle
     handler.declared = declared
     handler.differing = differing
-    # Record when the throttle or the parameter types changed, as the sequence number of the last earlier task. A
-    # workflow that was submitted before a deploy must not fail because of that deploy's changes.
+    # A workflow that was submitted before a deploy must not fail because the deploy has changed the throttle or the
+    # parameter types. `now.seq`, the sequence number of the latest task, is stored to recognize such workflows.
     if handler.throttle != previous_throttle:
         handler.throttle_changed_seq = store.now.seq
     if previous is not None and previous.types_digest != declared.types_digest:
@@ -275,7 +284,10 @@ def _replace_declaration(store: Store, handler: HandlerRecord, peer: str, declar
 
 
 def _forget_declarations(store: Store, session: PeerSession) -> None:
-    """Forget a peer's own declarations, which are stored only where they differ from a handler's most recent one."""
+    """Remove a peer's declarations (signatures and defaults) from the records of its handlers.
+
+    A record has an entry for the peer only if the peer's declaration differs from the handler's most recent one.
+    """
     for name in session.info.handlers:
         handler = store.handlers.records[name]
         if session.peer in handler.differing:
@@ -284,9 +296,9 @@ def _forget_declarations(store: Store, session: PeerSession) -> None:
 
 
 def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
-    """Delete a session and end its stopping attempts. The caller must have dealt with its running tasks.
+    """Delete a session, end its stopping attempts, and forget its peer's own handler signatures and defaults.
 
-    `kind` names the event that is emitted.
+    The caller must have dealt with the peer's running tasks. `kind` names the event that is emitted.
     """
     _forget_declarations(store, session)
     for _, attempt in sorted(store.stopping.records.items()):
@@ -298,9 +310,10 @@ def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
 
 
 def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
-    """Give a live session the peer's current description.
+    """Reopen a live session with the peer's current TTL and description, and emit an event if the description is new.
 
-    An expiry names the `opened_index` that the leader saw, so the new index makes any earlier expiry ineffective.
+    The leader may have just decided to expire the session. That decision applies only while `opened_index` has the
+    value that the leader saw, so advancing the index keeps the session alive.
     """
     changed = session.info != info
     with store.sessions.edit(session):
@@ -356,6 +369,7 @@ def _lose_session(store: Store, session: PeerSession, kind: str) -> tuple[list[T
     emitted: "expired" or "replaced".
     """
     lost = held_by(store, session)
+    # `record_peer_loss` also requeues the tasks or puts them on hold.
     is_correlated = record_peer_loss(store, session, lost)
     _drop_session(store, session, kind)
     return lost, is_correlated

@@ -31,7 +31,8 @@ class RetryPlan(NamedTuple):
 
 def retry(store: Store, command: RetryTask) -> Done:
     """Retry a failed task. It keeps its ID, sequence number and attempt count."""
-    # `plan_retry` omits this check, because a preview does not restore the archive.
+    # The proposer must have restored the task's archive from the history to the replicated state. This check is not in
+    # `plan_retry`, because a preview of a retry also calls that function, and restores nothing.
     archive.check_restored(store, _find_failed(store, command))
     task, submission = plan_retry(store, command)
     submit.check_limits(store, submission)
@@ -61,10 +62,11 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
 
 
 def check_choice(store: Store, task: Task, children: RetryPoint, choice: RetryFrom | None) -> None:
-    """Reject the retry of an ended workflow that needs a choice other than the given one.
+    """Reject the retry of an ended workflow if the operator has not made the `choice` that it requires.
 
-    The operator's `choice` says where a workflow continues if the default would be unsafe. `children` describes the
-    risks in the child workflows that the retry continues.
+    A workflow that cannot continue from its journal requires "start", which starts it again. One whose retry point is
+    unsafe requires either "start" or "failure", which continues from that point anyway. The retry also continues child
+    workflows, so their combined retry point (`children`) counts too.
     """
     point = retry_point_of(task).including(children)
     if needed := find_needed_choice(point, rewind.find_obstacle(store, task), choice):

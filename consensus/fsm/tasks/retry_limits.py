@@ -23,11 +23,11 @@ def note_own_options(store: Store, task: Task, new: NewTask) -> None:
 
     A manual retry keeps these options, and takes all others from the handler's current declaration.
     """
-    # The submission lists which of "queue", "retry" and "timeout" it has chosen. Any of the `_DECLARED_FIELDS` in that
-    # list is ignored, because the comparison below decides those.
+    # "queue", "retry" and "timeout" count as chosen if the submission lists them in `own_options`.
     own = [name for name in new.own_options if name not in _DECLARED_FIELDS]
     if new.options is not None:
-        # Any other option, such as `on_failure`, counts as chosen if it is set and differs from the declaration.
+        # The `_DECLARED_FIELDS`, such as `on_failure`, count as chosen if they are set and differ from the handler's
+        # declaration, whether or not the submission lists them.
         declared = _find_declared_options(store, task)
         given = [name for name in _DECLARED_FIELDS if getattr(new.options, name)]
         own += [name for name in given if getattr(new.options, name) != getattr(declared, name)]
@@ -44,7 +44,11 @@ def queue_for_retry(store: Store, task: Task) -> str:
 
 
 def policy_for_retry(store: Store, task: Task) -> Retry | None:
-    """Return the retry policy. If the handler declares none, the old one stays, as it may be the cluster's default."""
+    """Return the retry policy that a task has after a manual retry, which is the one that its handler declares now.
+
+    The task keeps its old policy if its submission chose that policy. It also does so if the handler declares none,
+    because the old policy may be the cluster's default.
+    """
     declared = store.declaration_of(task.handler)
     if declared is None or declared.retry is None or "retry" in _list_own_options(task):
         return task.retry

@@ -71,7 +71,10 @@ REPLACED = "replaced"
 
 
 def set_schedule(store: Store, command: SetSchedule) -> None:
-    """Create a schedule or replace its definition. Its next occurrence stays if the timing is the same."""
+    """Create a schedule or replace its definition. Its next occurrence stays if the timing is the same.
+
+    A schedule that peers declare in code cannot be replaced. Additional argument bytes must fit in the cluster's limit.
+    """
     old = store.schedules.records.get((command.namespace, command.name))
     if old is not None:
         _check_not_declared(old)
@@ -96,7 +99,11 @@ def _add(store: Store, namespace: str, name: str, spec: ScheduleSpec) -> Schedul
 
 
 def _replace_spec(store: Store, schedule: ScheduleRecord, spec: ScheduleSpec) -> bool:
-    """Replace a schedule's definition, advance its version (`generation`), and return whether its timing changed."""
+    """Replace a schedule's definition, and return whether its timing changed.
+
+    This also clears the error that the old definition may have caused (`problem`), advances the schedule's version
+    (`generation`) and records the time of the change (`set_stamp`).
+    """
     has_new_timing = (schedule.spec.rule, schedule.spec.zone) != (spec.rule, spec.zone)
     schedule.spec = spec
     schedule.problem = ""
@@ -200,13 +207,14 @@ def _checked_next_ms(store: Store, command: SetSchedule | ResumeSchedule) -> int
 def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int = MAX_MS) -> None:
     """Set the next occurrence of a schedule, where 0 means that the leader has yet to compute it.
 
-    This also sets `starts_ms`. Whenever the leader has to compute the next occurrence, it searches after that time.
-    `last_ms` is the last occurrence that was handled. If it is omitted and `next_ms` is 0, the search starts from now.
+    Also set `starts_ms`, the time after which the leader searches whenever it has to compute the next occurrence.
+    `last_ms` is the last occurrence that was handled, and matters only if `next_ms` is 0. The search then starts from
+    it, or from now if it is omitted.
     """
     schedule.next_ms = next_ms
     # A search that starts just before `next_ms` finds that occurrence again.
     search_after_ms = next_ms - 1 if next_ms else last_ms
-    # `starts_ms` is a log timestamp. Those are ahead of the scheduling time if the hosts' clocks were set back.
+    # Convert the scheduling time to a log timestamp, which is later by the time that the hosts' clocks were set back.
     timestamp_ms = search_after_ms + store.now.adjustments.setback_ms
     schedule.starts_ms = min(store.wall_ms, timestamp_ms)  # The search never starts in the future.
 
@@ -260,9 +268,11 @@ def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: Queued
     """Create a task, queue the occurrence or skip it, according to the overlap policy.
 
     If an earlier run is unfinished, `skip` skips the occurrence, `queue` lets it wait, and `replace` cancels that run.
-    `allow` creates a task regardless, up to `MAX_LIVE`. If the queue is full, `queue` behaves like `skip`.
+    `allow` creates a task regardless, unless `MAX_LIVE` are unfinished. With a full queue, `queue` acts like `skip`.
     """
-    store.schedules.touch(schedule.address)  # This covers the counters. `waiting` is indexed, so it needs `edit`.
+    # Mark the schedule as changed before counters such as `skipped` are updated in place. A change of `waiting`, the
+    # queue of occurrences, needs `edit` instead, which also updates the indexes.
+    store.schedules.touch(schedule.address)
     has_runs = bool(unfinished_runs(store, schedule))
     must_queue = overlap == "queue" and (has_runs or schedule.waiting)
     is_run_allowed = len(live_tasks(store, schedule)) < MAX_LIVE if overlap == "allow" else not has_runs
@@ -321,6 +331,7 @@ def _task_of(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrenc
     )
     # A manual run has no time of occurrence, so its deadline counts from now.
     since_ms = occurrence.occurrence_ms or store.scheduling_ms
+    # With `inherits_retry`, the namespace's default retry policy, if it has one, replaces that of the template.
     namespace = store.namespaces.records.get(schedule.namespace) if spec.inherits_retry else None
     task = replace(
         spec.task,
@@ -367,9 +378,10 @@ def release_queued(store: Store, schedule: ScheduleRecord) -> None:
 def release_retry(store: Store, full_name: str) -> None:
     """Let the oldest manual retry of a schedule start, now that the schedule has no other run."""
     index = store.schedule_index
-    _, seq = index.retries[full_name][0]
+    _key_turn, seq = index.retries[full_name][0]
     task = store.by_seq[seq]
-    # Clearing `key_turn` ends the task's wait. The index then counts it as a run instead of as a waiting retry.
+    # `key_turn` is the task's position among the waiting retries, and 0 ends its wait. The task leaves the index as a
+    # waiting retry, and enters it again as a run.
     with store.reorder(task):
         index.adjust_task(task, -1)
         runtime_of(task).key_turn = 0
@@ -382,7 +394,7 @@ def _emit(store: Store, schedule: ScheduleRecord, kind: str, occurrence_ms: int,
 
 
 def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> None:
-    """Reject declarations that exceed the limit.
+    """Reject a peer's declarations if the cluster would then have more than `MAX_SCHEDULES` declared schedules.
 
     Schedules that clients created do not count, so that clients cannot prevent a peer from opening its session. A peer
     that declares no schedules is always accepted. A schedule with `sources` is one that some peer has declared.
@@ -406,6 +418,7 @@ def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> No
     for schedule in _declared_by(store, peer):
         if schedule.address not in specs:
             _withdraw(store, schedule, peer)
+    # Create each schedule that is missing, and record this peer's definition (a "source") in it.
     for address, spec in specs.items():
         _put_source(store, store.schedules.records.get(address) or _add(store, *address, spec), peer, spec)
 
@@ -418,10 +431,10 @@ def declare_withheld(store: Store) -> None:
 
 
 def expire(store: Store, command: ExpireDeclarations) -> None:
-    """Drop the declarations of an offline peer that `ScheduleRecord.can_expire` allows to be dropped.
+    """Drop the obsolete schedule declarations of an offline peer, unless the peer has a session again.
 
-    Those are all of them if the peer has left the cluster, and otherwise the outdated ones of schedules that are not
-    paused. The command is ignored if the peer has returned since it was proposed.
+    If the peer has left the cluster, all its declarations are dropped. Otherwise, a declaration is dropped only if
+    another peer has stopped declaring the schedule in the meantime, and the schedule is not paused.
     """
     if command.peer not in store.sessions.records:
         for schedule in _declared_by(store, command.peer):

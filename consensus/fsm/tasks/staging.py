@@ -28,7 +28,10 @@ from quorate.scheduling.model.task import NewTask, TaskId, lineage_below
 
 
 def stage_batch(store: Store, command: StageBatch) -> None:
-    """Validate and store the tasks of one batch, unless the attempt that staged them has lost its task."""
+    """Validate one batch of an attempt's staged tasks, charge them to the rate limits, and store them in order.
+
+    The batch is rejected if that attempt is no longer running. One `StagingRecord` covers all batches of the attempt.
+    """
     parent = transitions.check_fence(store, command)
     record = store.staging.attempts.records.get(parent.id) or StagingRecord(
         parent.id, parent.fence, lineage_below(parent)
@@ -36,12 +39,13 @@ def stage_batch(store: Store, command: StageBatch) -> None:
     if record.fence != parent.fence:
         # Housekeeping is still discarding the tasks of an earlier attempt.
         raise Rejection("overloaded.staging", task=parent.id)
-    # A peer repeats a batch whose outcome is unknown.
+    # A peer resends a batch that is in doubt, so skip the tasks that are already staged.
     tasks = [task for task in command.tasks.tasks if not _is_staged_by(store, task.id, parent.id)]
     plan = _plan_batch(store, command, tasks)
     namespaces.consume_tokens(store, tasks)
     for found in plan.found.values():
-        # Housekeeping cannot search the history, so ended dependencies return to the replicated state.
+        # `found` is a finished dependency that the proposer has read from its history. Housekeeping, which creates the
+        # tasks later, cannot search the history, so the dependency returns to the replicated state as a tombstone.
         submit.restore_tombstone(store, found)
     for position, task in enumerate(tasks, start=record.next_position):
         store.staging.tasks.put(StagedTask(parent.id, position, task))
@@ -54,7 +58,11 @@ def _is_staged_by(store: Store, task: TaskId, parent: TaskId) -> bool:
 
 
 def _plan_batch(store: Store, command: StageBatch, tasks: Sequence[NewTask]) -> SubmissionPlan:
-    """Validate a batch as if none of its tasks were a duplicate, which is known only when they are created."""
+    """Validate a batch as if none of its tasks were a duplicate, which is known only when they are created.
+
+    A dependency must be earlier in the batch, staged by the same attempt, in the replicated state, or among the
+    finished tasks that the proposer has `found` in its history. `lookup_index` shows how recent that search is.
+    """
     plan = SubmissionPlan()
     lookup_index = command.tasks.lookup_index
     found = {finished.id: finished for finished in command.tasks.found}
@@ -110,9 +118,10 @@ def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
     try:
         plan = submit.plan_staged_task(store, task, aliases)
     except Rejection as rejection:
-        # A result from a minority partition has taken the key, or a dependency is a duplicate of a task that has left
-        # the replicated state. The parent has already succeeded, so the child is created without its keys and options,
-        # and fails with the rejection.
+        # Although the task was validated when it was staged, a result from a minority partition may since have taken
+        # its key, or a dependency may be a duplicate of a task that has left the replicated state. The parent has
+        # already succeeded, so the task is created without its keys and options, and fails with the rejection.
+        # `is_charged` says that it was counted against the rate limit when it was staged.
         if not store.knows_task(task.id):
             bare = replace(task, key="", digest=b"", options=None, supersedes=None)
             submit.apply_submission(store, SubmissionPlan(new={task.id: bare}, is_charged=True), record.lineage)

@@ -146,11 +146,13 @@ def check_staged_submission(store: Store, plan: SubmissionPlan, lookup_index: in
     """Validate the tasks in `plan.new`, which an attempt stages now and which are created when it commits its result.
 
     This checks that the shard owns their namespaces, that no key or ID is reused, and that the limits admit them. The
-    caller has already resolved their dependencies.
+    caller has already resolved their dependencies. `lookup_index` is the log index at which the proposer searched its
+    history for their idempotency keys.
     """
     tasks = tuple(plan.new.values())
     check_owned(store, [task.namespace for task in tasks])
-    # This only rejects reused keys and IDs. Its plan is discarded, because duplicates are resolved at creation.
+    # `_deduplicate` is called only for the errors that it raises. A valid duplicate is not an error, and is matched
+    # with the existing task when the attempt commits, so the plan that this call fills is discarded.
     _deduplicate(store, SubmissionPlan(), tasks, lookup_index, NO_TASK)
     _check_admission(store, plan, tasks)
 
@@ -161,15 +163,21 @@ def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId])
     `aliases` maps each dependency that has turned out to be a duplicate to the existing task that takes its place.
     """
     plan = SubmissionPlan(aliases=aliases, is_charged=True)
-    _deduplicate(store, plan, (task,), store.now.index, NO_TASK)
-    # A task with options may have been given a dependency on the holder of its unique key.
+    # No lookup in the history accompanies this plan, so the current index is passed, which is never rejected as stale.
+    _deduplicate(store, plan, (task,), lookup_index=store.now.index, ending=NO_TASK)
+    # If the task has a unique key, `_deduplicate` may have planned a copy of it that depends on the key's holder. Such
+    # a copy is listed in `plan.with_options`.
     if task.after or plan.with_options:
-        _resolve_dependencies(store, plan, (), store.now.index)
+        _resolve_dependencies(store, plan, found=(), lookup_index=store.now.index)
     return plan
 
 
 def _check_admission(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...]) -> None:
-    """Reject a submission that conflicts with a staged task, exceeds a limit or names an unusable config."""
+    """Reject a submission that conflicts with a staged task, exceeds a limit or names an unusable task config.
+
+    A staged task is a child that will be created when its parent's attempt commits its result. A submission conflicts
+    with it by using the same idempotency key for a different request.
+    """
     if store.staging.index.keys:
         _check_staged_keys(store, tasks)
     check_limits(store, plan)
@@ -222,7 +230,8 @@ def _deduplicate(
             plan.ids.append(task.id)
             continue
         original = _plan_by_unique_key(store, plan, task, unique_keys, ending)
-        # A repetition of this request must return the same original, so its idempotency key is recorded too.
+        # `original` is the task that this one duplicates by unique key, if any. A repetition of this request must
+        # return the same original, so the duplicate's idempotency key is recorded too.
         if original is not None and task.key:
             keys[task.namespace, task.key] = KeyUse(original, task.digest)
             plan.duplicates.append(task)
@@ -231,10 +240,11 @@ def _deduplicate(
 def _plan_by_unique_key(
     store: Store, plan: SubmissionPlan, task: NewTask, request_keys: dict[UniqueKey, TaskId], ending: TaskId
 ) -> TaskId | None:
-    """Add a task that may have a unique key to the plan. Return the task that stands for it if it is a duplicate.
+    """Add a task that has options or a signal, and therefore possibly a unique key, to the plan.
 
-    Return None for a new task. `request_keys` has the unique keys of the request's earlier tasks, and gains this one.
-    The key of `ending`, whose result is committed with the request, counts as free.
+    If the task is a duplicate, return the ID of the task that it is merged into, and otherwise None. `request_keys` has
+    the unique keys of the request's earlier tasks, and gains that of a new task. The key of the task `ending`, whose
+    result is committed with the request, counts as free.
     """
     existing = _first_with_unique_key(store, request_keys, task, ending)
     original = _find_original(store, plan, task, existing, ending)
@@ -347,6 +357,7 @@ def _resolve_dependencies(
     by_id = {finished.id: finished for finished in found}
     for task in plan.new.values():
         if task.after:
+            # A dependency on a duplicate in this request becomes one on the task that it duplicates.
             after = tuple(dict.fromkeys([plan.aliases.get(name, name) for name in task.after]))
             for dependency in after:
                 if dependency in plan.new:
@@ -392,8 +403,8 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if size > 0 and total_bytes > bounds.live_bytes:
         raise Rejection("too_many_bytes", limit=bounds.live_bytes)
 
-    # New workflows get only half of each limit, because at the full limit none of them could make a call and end.
-    # Those that a started workflow submits are exempt. Only such a plan has `repeated`, which may be empty.
+    # A workflow needs room for its calls in order to finish, so new workflows get only half of each limit.
+    # Submissions by a started workflow are exempt. `plan.repeated` is None for every other submission.
     is_half_full = 2 * total_bytes > bounds.live_bytes or 2 * count > bounds.live_tasks
     is_from_workflow = plan.repeated is not None
     if is_half_full and not is_from_workflow and any(store.is_workflow(task.handler) for task in plan.new.values()):
@@ -461,7 +472,11 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
 
 
 def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task | None, lineage: Lineage | None) -> Task:
-    """Return the complete record of a new task, or of a call that a workflow makes again after `old`."""
+    """Return the complete record of a task that `plan` creates.
+
+    If a workflow repeats a call, `old` is the ended task of that call. If a dependency has turned out to be a duplicate
+    of another task (`plan.aliases`), the arguments are changed to refer to the result of that other task.
+    """
     after = plan.after.get(new.id, ())
     args = _redirect_results(plan, new) if plan.aliases else new.args
     task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
@@ -486,14 +501,14 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
         return
     if (latest := _holder_of(store, key)) is None:
         return
-    holder = store.tasks.records[latest]
+    holder = store.tasks.records[latest]  # This is the latest unfinished task that has the key or waits for it.
     # Note in a debounced holder that it has a successor. If the holder fails, its manual retry is then rejected,
     # because it would run outdated arguments after this task.
     if holder.options is not None and holder.options.debounce_ms:
         store.tasks.touch(latest)
         runtime_of(holder).successor_seq = task.seq
     if key in store.unique_keys.waiting:  # A manual retry waits for the key, so this task joins the queue behind it.
-        runtime_of(task).key_turn = task.seq
+        runtime_of(task).key_turn = task.seq  # This is the task's place in that queue.
 
 
 def _redirect_results(plan: SubmissionPlan, task: NewTask) -> bytes:
@@ -514,8 +529,6 @@ def start_next_runs(store: Store) -> None:
     A workflow that ends without reading its signals passes them to a *next run*, whose task is created here.
     """
     while store.next_runs:
-        # `dropped_by` is normally empty. It is the previous run's ID if that run has inherited these signals, has read
-        # none of them, and cannot be retried because it has not failed.
         run, types_digest, dropped_by = store.next_runs.pop(0)
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
         # A holder of the unique key that could read the signals would have received them. Any holder that is left is
@@ -525,8 +538,8 @@ def start_next_runs(store: Store) -> None:
             plan.new[run.id] = replace(run, run_after_failure=True)
             plan.after[run.id] = (holder,)
         apply_submission(store, plan)
-        # Running the workflow again could leave the signals unread forever, in one run after another. The new run fails
-        # at once instead, so that a manual retry can still read them.
+        # `dropped_by` names the previous run if that run had itself inherited the signals, and ended without failing.
+        # Further runs could leave them unread forever, so the new run fails at once and keeps them for a manual retry.
         if dropped_by:
             error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
             endings.fail(store, store.tasks.records[run.id], error, "")
@@ -566,7 +579,9 @@ def restore_tombstone(store: Store, found: FinishedDependency) -> None:
 def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ...], lineage: Lineage | None) -> Task:
     """Return the record of a new task, with the next sequence number.
 
-    The state `HELD` is a placeholder, which `_begin` replaces. If the task is debounced, its start is postponed.
+    `after` lists its dependencies, and `lineage` is set if another task has created it. The state `HELD` is a
+    placeholder, which `_begin` replaces. This also sets the task's expiry time, if it has one, and postpones the start
+    of a debounced task.
     """
     store.now.seq += 1
     delay_ms = max(0, new.delay_ms - new.waited_ms)  # Time in an outbox counts towards the delay.
@@ -617,16 +632,19 @@ def _find_types_digest(store: Store, new: NewTask, lineage: Lineage | None) -> b
     declared = store.declaration_of(new.handler)
     if declared is None:
         return b""
-    is_called = lineage is not None and lineage.parent in store.workflows.journals.records
-    return declared.types_digest if declared.is_workflow or is_called else b""
+    is_workflow_child = lineage is not None and lineage.parent in store.workflows.journals.records
+    return declared.types_digest if declared.is_workflow or is_workflow_child else b""
 
 
 def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tuple[TaskId, ...]) -> Task:
-    """Return the record of a call that a workflow makes again, with the options that the code sets now."""
+    """Return the task record for a child that its workflow submits again.
+
+    The record is a copy of the child's earlier record, `old`, with the arguments and options of the submission `new`.
+    """
     journal = store.workflows.journals.records.get(old.id)
     return replace(
         old,
-        # A child workflow that has restarted continues with the arguments that its journal belongs to.
+        # A restart gives a child workflow new arguments and a new journal. It keeps those arguments to replay it.
         args=old.args if journal is not None and journal.restarts else args,
         after=after,
         deadline_ms=_deadline_of(store, new),
@@ -689,8 +707,8 @@ def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     task.retry = policy_for_retry(store, task)
     task.timeout_ms = timeout_for_retry(store, task)
     task.options = options_for_retry(store, task)
-    # Another task may have taken the key, or another run of the schedule may have begun, since the failure.
-    # The retry then waits for its turn.
+    # Since the task ended, another task may have taken its unique key, or another run of its schedule may have begun.
+    # A non-zero `key_turn` makes the retry wait for its turn, and is its position among the tasks that wait.
     if unique_key_of(task) in store.unique_keys.holders or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
     if (failed_dependency := _begin(store, task, "retried")) is not None:
@@ -709,7 +727,10 @@ def _fail_immediately(store: Store, task: Task, failed_dependency: Tombstone) ->
 
 
 def find_ended(store: Store, command: RetryTask) -> Task:
-    """Return a copy of an ended task, from its tombstone or else from the record that the proposer has supplied."""
+    """Return a copy of the ended task to retry, from its tombstone or else from the record in the command.
+
+    If the task is unfinished, this returns the task itself.
+    """
     if (task := store.find_task(command.task)) is not None:
         return task
     if not command.record:
@@ -734,6 +755,7 @@ def is_plausible(store: Store, task: Task) -> bool:
     number. This keeps a corrupt record, or one from another cluster, from breaking the indexes. A number of timeline
     events that reaches `MAX_EVENT_COUNT` also marks the record as corrupt.
     """
+    # Every claim gets a greater fencing token, so the token is at least the number of attempts.
     has_issued_numbers = 0 < task.seq <= store.now.seq and task.attempt <= task.fence <= store.now.fence
     is_seq_in_use = store.tasks.records.seqs.get(task.seq) is not None
     return has_issued_numbers and not is_seq_in_use and task.event_count < MAX_EVENT_COUNT
@@ -814,7 +836,7 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     task.timeout_ms = new.timeout_ms
     task.deadline_ms = _deadline_of(store, new)
     runtime = runtime_of(task)
-    runtime.limits = NO_TIME_LIMITS
+    runtime.limits = NO_TIME_LIMITS  # The expiry and the total timeout start again below, from the new options.
     note_own_options(store, task, new)
     # A workflow that has never started can still hold a throttle, from a claim that was undone before the attempt ran.
     runtime.held_throttle = None
@@ -829,6 +851,6 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
         transitions.enqueue(store, task, "debounced")
         return
     # The task keeps its place in the queue, or else steady submissions would keep it behind a backlog forever.
-    update_boost(store, task)
-    store.enter(task)
+    update_boost(store, task)  # A deadline can move a task ahead in its queue, and the deadline may have changed.
+    store.enter(task)  # This puts the task back into the ready queue.
     transitions.record_event(store, task, "debounced")

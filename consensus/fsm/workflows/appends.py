@@ -26,9 +26,11 @@ TIMEOUT_PRECISION_MS = 500
 
 
 def append_records(store: Store, task: Task, command: AppendJournal) -> WorkflowRecord:
-    """Append the records of a validated command, store its status, and return the workflow's record.
+    """Append the entries in a validated command to the workflow's journal, and return the workflow's stored state.
 
-    This also marks the write's number as used, so that a retransmission is ignored, and restarts the attempt's timeout.
+    A `Raised` entry also stores the type of the error and the calls that caused it. The function then marks the
+    command's number as used, so that a retransmission is ignored. Finally, it stores the status that the attempt
+    reports, and restarts the attempt's timeout.
     """
     record = runs.start(store, task)
     for event in command.records:
@@ -55,8 +57,8 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
 def load_signals(store: Store, task: Task, command: AppendJournal) -> None:
     """Move the next signals named `command.wanted_signal` from a workflow's backlog to its journal.
 
-    Like any other write, this restarts the attempt's timeout and advances `next_number`, so that a resend of the
-    command changes nothing.
+    Like any other journal write, this marks the workflow as started and restarts the attempt's timeout. It also
+    advances `next_number`, the number expected of the next write, so that a resend of this command changes nothing.
     """
     record = runs.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)

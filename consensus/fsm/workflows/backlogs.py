@@ -31,8 +31,11 @@ def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> 
     """Put a signal into a workflow's backlog, which is ordered by backlog number.
 
     A signal that has never been in a backlog gets a new number, which places it last. One that was loaded into the
-    journal but not read keeps its number, and so returns to its old place. The caller must have touched `record`.
+    journal but not read keeps its number, and so returns to its old place.
+
+    This changes `record`, so the caller must first call `touch` on its table, which keeps the state hash up to date.
     """
+    # The ID of a new backlog and the backlog numbers come from `next_ticket`, a counter that is not specific to locks.
     if not record.backlog:
         record.backlog = store.next_ticket()  # A new backlog gets a unique ID.
     # Take a new number if the signal has none (0), or if storing it would overwrite another signal with that number.

@@ -54,10 +54,10 @@ def end_call(store: Store, parent: TaskId, outcome: Ended) -> None:
 
 
 def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[TaskId, Ended] | None:
-    """Deliver or withhold one outcome. Return the parent's own workflow and outcome, if those are now due.
+    """Deliver a child's outcome to `parent`, or withhold it while the child's handler or abandoned children still run.
 
-    The parent's outcome is due if the parent has ended and this was the last of its abandoned children. In all other
-    cases, return None.
+    If this was the parent's last abandoned child, the parent's own outcome may have been withheld for it. Return the ID
+    of the workflow that waits for that outcome, and the outcome. In all other cases, return None.
     """
     child = outcome.call
     record = store.workflows.journals.records.get(parent)
@@ -135,17 +135,17 @@ def leave_children(store: Store, task: Task, record: WorkflowRecord, *, has_succ
     """
     if has_succeeded:
         to_cancel = []
-        spared = record.all_children
+        to_leave = record.all_children
     elif task.state is State.CANCELLED or record.cancellation is not None:
         to_cancel = record.all_children
-        spared = []
+        to_leave = []
     else:
         to_cancel = record.children
-        spared = record.earlier_children
-    # A workflow holds its throttle until its cancelled children have stopped. That includes the spared children that
-    # are already stopping, for example because its own code has cancelled them.
+        to_leave = record.earlier_children
+    # A workflow holds its throttle until its cancelled children have stopped. That includes those in `to_leave` that
+    # are already stopping, for example because the workflow's own code has cancelled them.
     has_throttle = held_key_of(task) is not None
-    stopping = [child for child in spared if has_throttle and _is_stopping(store.tasks.records.get(child))]
+    stopping = [child for child in to_leave if has_throttle and _is_stopping(store.tasks.records.get(child))]
     if to_cancel or stopping:
         _abandon(store, task, to_cancel + stopping, to_cancel=to_cancel)
 

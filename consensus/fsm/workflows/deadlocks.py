@@ -47,7 +47,7 @@ def resolve(store: Store, fail_task: FailTask) -> None:
         for node in nodes:
             knot = _find_knot(store, node, cleared)
             cleared.add(node)
-            # A throttle is a tuple. Only a knot that contains one is resolved here.
+            # The tuples among the nodes are throttles. This module ends only the deadlocks that involve a throttle.
             if any(isinstance(member, tuple) for member in knot):
                 _end_deadlock(store, knot, fail_task)
 
@@ -174,9 +174,10 @@ def _list_tasks(store: Store, knot: Collection[WaitNode]) -> list[Task]:
 def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
     """Return the sequence number of the last task submitted before a deploy changed one of a knot's throttles, or 0.
 
-    This covers the handlers of the knot's tasks, and any other handler that declares the key of a throttle in the knot.
-    A throttle's node is the tuple (namespace, key).
+    A workflow with this number or a lower one is older than that deploy. Handlers declare the throttles, so this checks
+    the handlers of the knot's tasks, and any other handler that declares the key of a throttle in the knot.
     """
+    # A throttle's node is the tuple (namespace, key).
     keys = {node[1] for node in knot if isinstance(node, tuple)}
     names = {task.current_handler for task in _list_tasks(store, knot)}
     changes = [

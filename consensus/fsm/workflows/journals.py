@@ -67,7 +67,8 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
     """Add an event to an open journal, with the current time unless `at_ms` is given."""
     data = encode(JournalEntry(store.scheduling_ms if at_ms is None else at_ms, event))
     store.workflows.append_entry(record, data)
-    # These two kinds are counted separately, because `used_fraction` exempts them from the limits.
+    # Senders add signals and deploys add observations, and neither may use up the room that the workflow needs for its
+    # calls. Both kinds are therefore counted, so that `used_fraction` can subtract them from the journal's size.
     if isinstance(event, Signalled):
         record.signals += 1
         record.signal_bytes += len(data)
@@ -77,8 +78,9 @@ def append(store: Store, record: WorkflowRecord, event: JournalEvent, at_ms: int
 
 
 def announce(store: Store, record: WorkflowRecord, event: JournalEvent) -> None:
-    """Append an event that the workflow has not written itself, so that its running attempt must be told."""
-    # A suspended workflow has no attempt. It reads the event when it continues.
+    """Append an event that the workflow has not written itself, and notify its running attempt, if any."""
+    # The peer sends the attempt the entries from the position in `journal_news` on. A suspended workflow (one with
+    # `waiting_for`) has no attempt, and reads the event when it continues.
     if record.waiting_for is None:
         store.output.journal_news.setdefault(record.task, record.length)
     append(store, record, event)

@@ -33,10 +33,10 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
 
 
 def _describe_failure(entries: Sequence[JournalEntry]) -> Raised:
-    """Return what the function has reported when it failed, or else what must be assumed about its calls.
+    """Return the `Raised` event with which a workflow's journal ends, or a substitute if it has none.
 
-    A function that raises an exception writes a `Raised` entry. One that is ended from outside, for example by a forced
-    cancellation, does not, so every call that can have an effect is assumed to have had it.
+    A workflow that raises an exception records that event. One that is ended from outside, for example by a forced
+    cancellation, does not. The substitute then counts every call that can have had an effect as completed.
     """
     failure = find_failure(entries)
     if failure is not None and isinstance(failure.event, Raised):
@@ -50,6 +50,7 @@ def find_obstacle(store: Store, task: Task) -> Obstacle:
     """Return why an ended workflow cannot continue from its journal, or "" if it can or has not started."""
     if task.runtime is None or not task.runtime.has_journal:
         return ""
+    # `has_journal` only says that the workflow has started. Its journal may be in the state, in the history, or lost.
     has_stored_journal = task.id in store.workflows.journals.records or archive.needs_restore(store, task)
     noted_obstacle = task.runtime.retry_outlook.obstacle  # For example, the workflow was ended during its cleanup.
     if noted_obstacle:
@@ -60,16 +61,18 @@ def find_obstacle(store: Store, task: Task) -> Obstacle:
 def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
     """Let a task that is being retried continue from its journal, if it has one, or give it a new journal.
 
-    The workflow starts again if the operator's `choice` is "start", or if an obstacle prevents a replay (see
-    `find_obstacle`). The caller must already have restored the task's archive. If another run has the workflow's unique
-    key, this also moves the dropped signals to that run.
+    The workflow starts again if the operator's `choice` is "start", or if `find_obstacle` returns a reason why it
+    cannot continue. In the second case, `plan_retry` has made sure that the operator agrees. The caller must already
+    have restored the task's archive.
+
+    If another run has the workflow's unique key, the retry must wait for it. That run then receives the dropped
+    signals, unless the retried workflow has noticed one of them.
     """
     runtime = task.runtime
     if runtime is None:
         return
-    # A journal with an obstacle cannot be continued. `plan_retry` has made sure that the operator agrees.
     starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
-    runtime.retry_outlook = NO_OUTLOOK
+    runtime.retry_outlook = NO_OUTLOOK  # The preview of what a retry would do applies only to an ended workflow.
     # The retry waits for its throttle and its place in the queue like a new workflow.
     runtime.held_throttle = None
     runtime.position = replace(runtime.position, start_rank=0)
@@ -80,7 +83,7 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
             record.is_closed = False
         record.timed_out = False
         record.has_started = False
-        # The record notes that the operator has chosen where to continue, because that covers the child workflows too.
+        # Remember whether the operator has made a choice, because it also applies to the child workflows.
         record.has_choice = choice is not None
         if runtime.summary.dropped_signals:
             signals.deliver_passed(store, unread_signals.withdraw_dropped(store, task, record))
@@ -107,8 +110,8 @@ def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:
     runtime.has_journal = False
     # The old journal has pinned a version of the handler. The new run may use another one.
     runtime.variants = runtime.variants.with_version("")
-    # The flag changes the seed, so that the new calls get other IDs than the old ones. It must be set here, because a
-    # child workflow can start again through the retry of its parent, without being retried by hand itself.
+    # `was_retried` changes the seed from which call IDs are derived, so that the new calls get new IDs. A manual retry
+    # sets it too, but a child workflow can also start again through the retry of its parent.
     runtime.was_retried = True
     record = journals.open_journal(store, task) if old is None else unread_signals.begin_again(store, old)
     if runtime.published:

@@ -63,7 +63,8 @@ def start(store: Store, task: Task) -> WorkflowRecord:
     record = journals.open_journal(store, task)
     record.has_started = True
     hold_throttle(store, task)
-    # The rank places the workflow and its children ahead of workflows that start later.
+    # In the ready queue, the start rank places the workflow and its children ahead of workflows that start later.
+    # The fencing token serves as the rank, because later attempts get higher tokens.
     if not task.start_rank:
         store.tasks.touch(task.id)
         runtime = runtime_of(task)
@@ -85,7 +86,8 @@ def _begin_journal(store: Store, task: Task, record: WorkflowRecord) -> None:
     record.version = runtime.variants.version or oldest_version(versions or (FIRST_VERSION,))
     runtime.variants = runtime.variants.with_version(record.version)
     store.mark_journal_started(task)
-    journals.mark_workflow(store, task)  # Its handler may have been unknown at the submission.
+    # A task that was submitted before its handler was known has not been marked as a workflow yet.
+    journals.mark_workflow(store, task)
     # A dependency without a result could be retried and succeed later. A replay must not see that later result.
     ended = store.history.tombstones.records
     record.failed_dependencies = tuple([each for each in task.after if each not in ended or not ended[each].result])
@@ -100,7 +102,9 @@ def _derive_seed(store: Store, task: Task, record: WorkflowRecord) -> bytes:
     """
     # The sequence number tells a task from an earlier one with the same ID.
     source = f"{task.id}/{task.seq}/{record.restarts}"
-    if runtime_of(task).was_retried:  # The calls of a retry from the start need new IDs.
+    # A seed is derived only for a new journal. If a manual retry has begun that journal, `source` may be the same as
+    # before. The attempt's fencing token makes it differ, so that the calls get new IDs.
+    if runtime_of(task).was_retried:
         source += f"/{task.fence}"
     return blake2b(store.now.id_key + source.encode(), digest_size=16, person=b"workflow").digest()
 
@@ -124,18 +128,18 @@ def begin_attempt(store: Store, task: Task) -> None:
     record.next_number = 0  # Each attempt numbers its writes from 0.
     record.waiting_for = None
     record.is_cancellation_new = False
-    # A peer may have kept the suspended function in memory. Only this attempt may continue it instead of replaying the
-    # journal, because it is out of date afterwards.
+    # A peer may have cached the function that the attempt `cached_fence` suspended. `resumed_fence` lets this attempt
+    # continue that function without a replay. No later attempt may do so, because the function is outdated by then.
     record.resumed_fence = record.cached_fence
     journals.uncache(store, record)
 
 
 def record_status(store: Store, task: Task, record: WorkflowRecord, status: WorkflowStatus, *, advanced: bool) -> None:
-    """Store the status that an attempt reports: its position, read and awaited signals, and published values.
+    """Store the status that an attempt reports, and forget the workflow's interruptions if it has `advanced`.
 
-    `status.seen` is the number of journal entries that the attempt has processed. `advanced` says that the workflow has
-    made progress. Its earlier timeout, stall and crashes are then forgotten, so that only interruptions without
-    progress in between make it fail or be held.
+    The status has the number of journal entries that the attempt has processed (`seen`), the latest report of
+    `Context.progress`, the workflow's use of signals and its published values. An earlier timeout, stall or crash is
+    forgotten so that the workflow fails or is held only if it is interrupted repeatedly without advancing.
     """
     if status.seen >= record.seen:  # An attempt that is still replaying knows less than an earlier one has reported.
         record.seen = min(status.seen, record.length)
@@ -162,9 +166,10 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
 
 
 def publish(store: Store, task: Task, record: WorkflowRecord, publications: dict[str, Publication]) -> None:
-    """Store published values. Those that have changed receive the workflow's next version.
+    """Store a workflow's published values. Those that have changed get a new version number, which clients wait for.
 
-    A value's `moment` is the point in the workflow's execution at which the code set it.
+    Also store each value's `moment`, the point in the workflow's execution at which the code set it. A replay sets the
+    earlier values again, and compares the moments so that it does not overwrite a later one.
     """
     store.tasks.touch(task.id)
     runtime = runtime_of(task)
@@ -191,7 +196,7 @@ def _find_awaited(store: Store, record: WorkflowRecord, status: WorkflowStatus) 
     """
     if not status.awaited or not record.unread_signals:
         return status.awaited
-    unseen = journals.read(store, record, status.seen, record.size_bytes)
+    unseen = journals.read(store, record, start=status.seen, limit_bytes=record.size_bytes)
     arrived = {entry.event.name for entry in unseen if isinstance(entry.event, Signalled)}
     return tuple([name for name in status.awaited if name not in arrived])
 
@@ -226,7 +231,10 @@ def _settle_reply(store: Store, record: WorkflowRecord, reply: Replied) -> Repli
 
 
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
-    """Append the records that a workflow has sent with its result to its journal, and store its final status."""
+    """Append the records that a workflow has sent with its result to its journal, and store its final status.
+
+    The workflow counts as having `advanced`, so the cluster forgets its earlier timeouts and stalls.
+    """
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.journals.touch(task.id)
         for event in write.records:
@@ -306,7 +314,8 @@ def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
     """Try a workflow or its child again later, or hold it if its attempts have ended like this for too long.
 
     A task stalls if its code no longer matches its journal, for example. During a rolling deploy, a later attempt may
-    well reach a peer with the right code.
+    well reach a peer with the right code. `hold` names the kind of problem, such as "diverged", and `reason` is the
+    message that describes it.
     """
     transitions.stop(store, task)
     runtime = runtime_of(task)
@@ -338,7 +347,7 @@ def _wake_parent(store: Store, child: Task) -> None:
     """
     record = journals.find_caller(store, child)
     if record is None or record.hold or record.waiting_for is None:
-        return  # There is no caller, or it is already stalled, held or running.
+        return  # There is no parent, or it is already stalled, held or running.
     parent = store.tasks.records[record.task]
     if parent.state in (State.BLOCKED, State.SCHEDULED):
         journals.uncache(store, record)  # Only a replay can reveal the divergence.
@@ -368,8 +377,9 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     # `start` returns the workflow's record, with the journal that is about to be replaced.
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
-    # `record_status` keeps the highest read counts of any attempt. If a failed attempt has read three signals and its
-    # retry restarts after one, the other two must reach the new journal, so this attempt's own counts are used.
+    # `begin_new_journal` keeps the signals that `signals_read` does not count. It needs this attempt's counts, whereas
+    # `record_status` has stored the highest of any attempt. If a failed attempt has read three signals and its retry
+    # restarts after one, the other two must reach the new journal.
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
     record.restarts += 1
@@ -386,7 +396,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     store.replace_arguments(task, outcome.args)
     task.has_recorded_arguments = True
     task.state = State.READY
-    # Clear the start rank, or a workflow that restarts forever would stay ahead of all later workflows in the queue.
+    # `start_rank` orders workflows in the queue by when they started. Clear it, or a workflow that restarts forever
+    # would stay ahead of all later ones.
     runtime = runtime_of(task)
     runtime.position = replace(runtime.position, start_rank=0)
     transitions.end_attempt(store, task, "restarted", "")
@@ -397,7 +408,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
 
     - After a timeout, the workflow is requeued, unless it has not advanced since its previous timeout.
     - After the death of its worker, it is requeued, or quarantined once that has happened `poison_limit` times.
-    - If a deploy has removed its handler, it stalls.
+    - If its handler is unknown although an attempt has processed journal entries (`record.seen`), it stalls.
 
     Return True in these cases, in which the attempt has been ended. Otherwise, return False, and the caller must treat
     the error as a failure.
@@ -414,7 +425,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
             transitions.requeue(store, task, "handed_back", error.message)
         else:
             transitions.quarantine(store, task, error.message)
-    elif error.type == "UnknownHandler" and record.seen:  # The workflow has run before, so a deploy has removed it.
+    elif error.type == "UnknownHandler" and record.seen:  # The handler has run before, so a deploy has removed it.
         stall(store, task, DIVERGED, error.message[:TEXT_MAX])
     else:
         return False
@@ -455,7 +466,8 @@ def release(store: Store, task: Task, event: Released) -> None:
     """End the stall of a task that an operator has released, and tell it of the release if it is a started workflow.
 
     A workflow has started if its record has a pinned `version`. Its journal then receives `event`, which has the
-    operator's choices. The caller must enqueue the task.
+    operator's choices, and the record forgets why the workflow was held and suspended. The caller must enqueue the
+    task.
     """
     end_stall(store, task)
     record = journals.find_open(store, task.id)

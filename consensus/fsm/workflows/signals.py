@@ -20,7 +20,10 @@ from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 
 
 def hand_over_unread(store: Store, task: Task, state: State) -> None:
-    """Settle the updates of a workflow that is about to end, and pass its unread signals with start to the next run."""
+    """Pass the unread signals with start of a workflow that is about to end in `state` to its next run.
+
+    The callers of the unread updates that are not passed on are told that the workflow has not read them.
+    """
     record = journals.find_open(store, task.id)
     if record is None or not record.signals:
         return

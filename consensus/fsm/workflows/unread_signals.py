@@ -172,6 +172,7 @@ def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
     _note_progress(record, found)
     for signal in found.read.values():  # An update that was read but not answered can no longer get a reply.
         updates.settle(store, signal.update, "unanswered", "restarted")
+    # Without a pending cancellation, the position is the end of the journal, so all unread signals go to the backlog.
     cancellation_position, kept_entries = _carry_cancellation(store, record)
     for position, signal in found.unread.items():
         # A signal from the backlog is older than the cancellation, wherever it is in the journal.
@@ -187,9 +188,11 @@ def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
 def _carry_cancellation(store: Store, record: WorkflowRecord) -> tuple[int, list[JournalEntry]]:
     """Return the position of the pending cancellation, and a list with its entry for the next journal.
 
-    The new entry counts one more restart, which `MAX_CANCELLED_RESTARTS` limits. If no cancellation is pending, return
-    the length of the journal and an empty list. The caller moves the unread signals before the returned position to the
-    backlog, so it then moves them all.
+    A workflow that restarts after a request to cancel it keeps that request. The copied entry counts these restarts,
+    which `MAX_CANCELLED_RESTARTS` limits.
+
+    The position separates the signals that arrived before the cancellation from those that must stay behind it. If no
+    cancellation is pending, the position is the end of the journal, and the list is empty.
     """
     if record.cancellation is not None:
         for position, entry in reversed(list(enumerate(journals.read_all(store, record)))):
@@ -223,9 +226,9 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     _note_progress(record, in_journal)
     existing_run = find_receiver(store, task, task.id)
     is_force_cancelled = record.inherited_fate == "discard"
-    # `inherited_fate` says what becomes of the unread inherited signals. It begins as "drop", and changes when the run
-    # reads a signal with start or is cancelled. If it has not changed, a new run for the same signals could end in the
-    # same way, and so on forever. Passing the signals to an existing run starts no such chain.
+    # `inherited_fate` is still "drop" if the run was not cancelled and `_note_progress` found that it has read no
+    # signal with start. A new run for the same inherited signals could then end in the same way, and so on forever.
+    # Passing the signals to an existing run starts no such chain.
     risks_endless_runs = record.inherited_fate == "drop" and existing_run is None
     drops_inherited = is_force_cancelled or risks_endless_runs
     # The inherited signals are those with a backlog number up to `inherited_until`. A limit of 0 drops none.
@@ -237,6 +240,7 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
         _keep_in_journal(store, record, dropped_until)
         in_journal = read_signals(store, record)
 
+    # `refused` has the updates that are not passed on. Their callers are waiting, and are told that they are unread.
     passed, refused, dropped = _sort_unread(in_journal, dropped_until)
     # Dropped signals wait for a manual retry, and only a failed run can be retried. If this run has not failed, a next
     # run therefore takes them and fails at once.
@@ -307,9 +311,10 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
     The task is created from `store.next_runs` before the next command. The caller must move the signals to the record
     that this returns.
 
-    `dropped_until` is None for an ordinary next run, which inherits the whole backlog. Otherwise, the run exists only
-    to hold the dropped signals of a workflow that has not failed and therefore cannot be retried. It inherits the
-    signals up to that backlog number and fails at once, so that an operator can retry it.
+    Each signal in a backlog has an increasing *backlog number*. `dropped_until` is None for an ordinary next run, which
+    inherits the whole backlog. Otherwise, it is the highest backlog number of the dropped signals of a workflow that
+    has not failed and therefore cannot be retried. The new run then inherits the signals up to that number and fails
+    at once, so that an operator can retry it.
     """
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
     run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
@@ -325,8 +330,8 @@ def _pass_backlog(store: Store, record: WorkflowRecord, next_run: WorkflowRecord
     """Give the backlog and the pending updates of a workflow to the next run.
 
     If the next run's journal is empty, it takes over the backlog as a whole, and the result is None. Otherwise, the
-    signals must follow the entries that it already has, so they are returned for the caller to append. They lose their
-    backlog numbers, which would place them before those entries.
+    signals must follow the entries that it already has, so they are returned for the caller to append. Their
+    `backlog_number` is cleared, because a workflow reads the signals that have one before all others.
     """
     for update in list(store.workflows.update_index.pending.get(record.task, ())):
         updates.move(store, update, next_run.task)
@@ -413,5 +418,5 @@ def _erase_values(store: Store, record: WorkflowRecord, positions: Collection[in
         assert isinstance(entry.event, Signalled)
         entries[position] = JournalEntry(entry.at_ms, replace(entry.event, value=b"null", start=b""))
     journals.replace_entries(store, record, entries)
-    # Replacing the entries has reset this count.
+    # `replace_entries` has reset the number of signals that went to another run, but the journal still has them.
     record.signals_passed_on = passed_on

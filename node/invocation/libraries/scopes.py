@@ -22,7 +22,7 @@ def enter_scopes(stack: ExitStack, context: Context) -> None:
 
 
 async def enter_async_scopes(stack: AsyncExitStack[Any], context: Context) -> None:
-    """Like `enter_scopes`, for an async attempt."""
+    """Give an async attempt its own SQLAlchemy sessions and Flask application context, until `stack` exits."""
     if _has_sqlalchemy():
         from quorate.node.invocation.libraries.sqlalchemy_sessions import SessionScope
 

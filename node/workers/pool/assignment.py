@@ -56,6 +56,7 @@ def order_queue(jobs: Iterable[WorkerJob]) -> list[WorkerJob]:
 
 
 def choose_start_mode(job: WorkerJob, capacity: Capacity) -> StartMode:
+    """Decide whether an attempt starts now, is prefetched into a worker's queue, or waits in the pool's queue."""
     if not job.needs_thread:
         return StartMode.ASYNC if capacity.free_async > 0 else StartMode.WAIT
     if capacity.free_threads > 0:
@@ -155,11 +156,11 @@ def choose_for_prefetch(job: WorkerJob, candidates: Candidates) -> Worker | None
 def choose_isolated(job: WorkerJob, serving: list[Worker], *, can_start_worker: bool) -> Worker | None:
     """Choose an idle isolated worker, or None if the attempt should wait for a new one.
 
-    An async handler prefers a worker that has seen no other namespace, as it does among the shared workers.
+    `serving` lists the isolated workers that may receive attempts. A synchronous handler takes any idle one.
 
-    `serving` has the isolated workers. Unless one is idle and suitable, the attempt waits for a new worker, so that
-    each namespace gets its own. If `NAMESPACE_WORKERS` workers are already idle or no further worker can be started,
-    the attempt takes the newest idle one instead.
+    An async handler prefers a worker that has run no other namespace, because task logs otherwise omit the lines of
+    the asyncio tasks that it starts. If no such worker is idle, the attempt waits for a new one. It takes the newest
+    idle worker instead if `NAMESPACE_WORKERS` workers are already idle, or if no further worker can be started.
     """
     idle = [worker for worker in serving if not worker.jobs and not worker.stopping]
     for worker in idle:

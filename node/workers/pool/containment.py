@@ -71,6 +71,7 @@ class Containment:
     def _check_worker(self, worker: Worker, now: float, elapsed_s: float) -> None:
         """Record what the attempts are executing, credit those that a stall delays, and respond to the stall."""
         worker.watch.sample(elapsed_s)
+        # Asyncio tasks and workflow bodies must yield. Synchronous handlers, steps and `to_thread` calls need not.
         synchronous_calls = [activity for activity in worker.watch.activities if not activity.kind.must_yield]
         for job in find_jobs(worker, synchronous_calls):
             job.seen_in_sync_call_at = now
@@ -88,7 +89,8 @@ class Containment:
 
         1. The first call records how much CPU time each thread has used.
         2. After `GIL_MEASUREMENT_S`, each call finds the holders from that usage, and credits the other attempts.
-        3. When a holder has timed out or the stall is overdue, the worker is asked once to dump its stacks.
+        3. When a holder has timed out, or the peer can wait no longer for the stall to end (`_is_overdue`), the worker
+           is asked once to dump its stacks.
         4. `DUMP_S` later, the dump is complete, and `_respond_to_gil_hold` can report where the holder is.
         """
         if (hold := worker.watch.gil_hold) is None:
@@ -110,8 +112,8 @@ class Containment:
         """Blame the holders of the GIL, or all attempts if none is known. Then kill, evacuate or retire the worker."""
         suspects = holders or dict.fromkeys([*worker.running_jobs, *worker.stopping.values()])
         _blame(worker, suspects, "held the GIL")
-        # One stuck suspect is enough. Another may only be waiting for a lock, such as that of an import, whose owner
-        # cannot run. If it has no timeout, it would keep the worker and the holder alive forever.
+        # Kill the worker as soon as one suspect has not stopped in time. Waiting for all of them could take forever,
+        # because a suspect without a timeout may be blocked on a lock, such as an import lock, whose owner cannot run.
         if any(self._clock.now() >= job.stuck_deadline for job in suspects):
             self._supervisor.kill(worker, "a handler held the GIL and did not stop")
         elif any(activity.kind.must_yield for activity in holders.values()):
@@ -124,6 +126,7 @@ class Containment:
     def _check_loop(self, worker: Worker, now: float) -> None:
         """If the event loop has been blocked for too long, blame the attempt that blocks it and evacuate the worker.
 
+        A stall is too long if it has lasted `unresponsive_s`, or if the cluster would soon revoke a delayed attempt.
         If no single asyncio task has blocked the loop for long, all async handlers and workflows become suspects.
         """
         stalled_s = worker.stalled_s
@@ -156,9 +159,9 @@ class Containment:
         """Continue the evacuation of a worker. Each check calls this method until the worker ends.
 
         While a synchronous handler or step is executing, the worker stays alive, and the innocent attempts that are not
-        in such a call are abandoned and requeued. When no such call is left, the worker is killed, and the pool
-        requeues its remaining attempts when it has exited. A worker without innocent attempts since the evacuation
-        began is killed only to make room for another worker.
+        in such a call are abandoned and requeued. When no such call is left, the worker is killed if the evacuation has
+        affected an innocent attempt, or if the number of workers is near its limit. The pool requeues the remaining
+        attempts after the worker has exited.
         """
         # These attempts have not been seen in a synchronous handler or step for a while. Only a culprit has a `fault`.
         not_executing = [job for job in worker.running_jobs if now - job.seen_in_sync_call_at >= ABANDON_AFTER_S]
@@ -180,7 +183,8 @@ class Containment:
         """
         for job in jobs:
             worker.state.abandon(job.slot)
-        # An attempt may have entered its code just before the mark. It must not overlap with its next attempt.
+        # An attempt may have entered the application's code just before `abandon` forbade that. If it were requeued
+        # now, two attempts of its task could run at once.
         executing = {activity.slot for activity in worker.state.activities()}
         for job in jobs:
             if job.slot not in executing:
@@ -191,9 +195,10 @@ class Containment:
 
 
 def _credit_loop_delay(worker: Worker, now: float, elapsed_s: float) -> None:
-    """Add the time since the previous check to the delay of each attempt that waits for a stalled event loop."""
+    """Credit each attempt that waits for a stalled event loop with the time that it has lost."""
     watch = worker.watch
-    # A pause below `DELAYED_AFTER_S` is ordinary work. The first check beyond it counts the whole pause so far.
+    # A pause below `DELAYED_AFTER_S` is ordinary work. The first check beyond it credits the whole pause so far. Later
+    # checks, for which `is_delaying` is already set, credit `elapsed_s`, the time since the previous check.
     delay_s = elapsed_s if watch.is_delaying else worker.stalled_s
     watch.is_delaying = worker.stalled_s >= DELAYED_AFTER_S
     if not watch.is_delaying or not worker.has_neighbours:
@@ -244,10 +249,11 @@ def blame_for_exit(worker: Worker) -> None:
 def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault: str) -> None:
     """Log the attempts that may be at fault, and limit how many neighbours they have if they must run again.
 
-    A single suspect is the culprit, and next runs alone. `fault` continues the sentence "this attempt".
+    Several suspects next run in groups of half their number. A single suspect is the culprit, and next runs alone. Its
+    job keeps `fault` and the stack, which later appear in its outcome.
 
-    `suspects` maps each attempt to the activity of its thread, or to None if that is unknown. For a culprit, this
-    function also sets `fault` and `fault_stack`, which later appear in its outcome.
+    `suspects` maps each attempt to the activity of its thread, or to None if that is unknown. `fault` says what has
+    happened, as the continuation of "this attempt".
     """
     if len(suspects) != 1:
         _bisect(worker, suspects)
@@ -272,8 +278,8 @@ def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault:
 
 
 def _bisect(worker: Worker, suspects: Collection[WorkerJob]) -> None:
-    """Halve the group in which the suspects run next, so that repeated losses end with the culprit alone."""
-    # Each check during a stall gets here. An earlier call has set `next_group_size`, so the warning is logged once.
+    """Make the suspects run in groups of half their number when requeued, which gradually isolates the culprit."""
+    # This function is called repeatedly during a stall. Only a suspect without a `next_group_size` is new.
     is_already_logged = all(job.next_group_size for job in suspects)
     if not is_already_logged:
         handlers = sorted({job.attempt.handler for job in suspects})

@@ -45,7 +45,11 @@ def read_stack(worker: Worker, thread: int | None) -> str:
 
 
 def describe_location(stack: str) -> str:
-    """Summarize the application's innermost frames in a formatted stack, for the short text of an event."""
+    """Summarize the innermost frames of a formatted stack as a suffix for the text of an event.
+
+    An example is " in parse (feed.py:12), called from sync (jobs.py:40)". Library frames are shown only if the stack
+    has no frame of the application. A stack without frames gives an empty string.
+    """
     frames = re.findall(r'^  File "(.*)", line (\d+), in (.*)$', stack, re.MULTILINE)
     application_frames = [(path, line, name) for path, line, name in frames if not path.startswith(LIBRARY_DIRECTORIES)]
     innermost = (application_frames or frames)[-FRAMES_IN_REASON:]

@@ -92,6 +92,7 @@ class LocalWorker(Worker):
                 self._loop.call_soon_threadsafe(self._deliver_inbox, context=self._peer_variables)
 
     def _deliver_inbox(self) -> None:
+        """Pass the messages that the worker's threads have queued to the peer, on its event-loop thread."""
         # The flag is cleared first, so that any later message schedules another call.
         self._is_delivery_scheduled = False
         messages = self._inbox[:]

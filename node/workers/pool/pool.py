@@ -183,15 +183,18 @@ class WorkerPool:
             return
         job = self._create_job(attempt, traits)
         if self._thread_jobs < self.settings.max_threads:
-            self._thread_freed_at = job.queued_at  # Time in which a thread was idle is not time without progress.
+            # The pool returns surplus prefetched attempts if no thread has become free for `NO_PROGRESS_S`. A thread is
+            # free now, so that period starts again.
+            self._thread_freed_at = job.queued_at
         self._jobs[job.key] = job
         self._async_jobs += not job.needs_thread
         self._queue.append(job)
         self._schedule_dispatch()
-        if self._check_interval_s != BUSY_CHECK_S:  # The idle timer is too slow to watch an attempt.
+        if self._check_interval_s != BUSY_CHECK_S:  # A pool with an attempt needs more frequent periodic checks.
             self._schedule_check()
 
     def _create_job(self, attempt: Attempt, traits: HandlerTraits) -> WorkerJob:
+        """Return the job for an attempt, which says whether it runs isolated and whether it may be CPU-bound."""
         # A `group_size` of 1 marks a task that has stalled or ended a shared worker, and must now run alone. An
         # embedded peer (`load_local`) keeps it in process, because a worker process may lack its handler.
         is_isolated_suspect = attempt.group_size == 1 and not traits.isolated and self.load_local is None
@@ -201,10 +204,11 @@ class WorkerPool:
         return WorkerJob(attempt, traits.is_async, isolated, may_need_core, traits.is_workflow, is_isolated_suspect)
 
     def _reject(self, attempt: Attempt, traits: HandlerTraits | None) -> AttemptOutcome:
-        """Return the outcome of an attempt that cannot be queued. `traits` is None if its version is unknown.
+        """Return the outcome of an attempt that cannot be queued.
 
-        The attempt is returned if the pool is unavailable or has another version of the handler. If the peer has no
-        handler of that name at all, the attempt fails, and the failure is logged.
+        If `traits` is given, the peer has the requested version of the handler, but the pool is unavailable. The
+        attempt then goes back to the cluster's queue, as it does if the peer has only other versions. If the peer has
+        no handler of that name at all, the attempt fails, and the failure is logged.
         """
         if traits is not None:
             return Returned(self._unavailable_reason(), has_started=False)
@@ -252,8 +256,8 @@ class WorkerPool:
     def _signal(self, job: WorkerJob) -> None:
         """Tell an attempt's worker that the attempt is cancelled, or that the peer has lost its lease.
 
-        A cancellation also starts the `CLEANUP_S` after which a handler that is still running counts as stuck. A queued
-        attempt has no worker to tell. If it has a `stop_reason`, the next dispatch returns it to the cluster.
+        A cancelled handler counts as stuck if it still runs `CLEANUP_S` after it was first asked to stop. A queued
+        attempt has no worker to tell, so the next dispatch returns it to the cluster if it must no longer start.
         """
         if job.cancel_reason:
             job.stopped_at = min(job.stopped_at, self.clock.now())
@@ -271,7 +275,10 @@ class WorkerPool:
 
     @property
     def slots(self) -> int:
-        """The total number of attempts that the pool should hold, running or queued."""
+        """The total number of attempts that the pool should hold, running or queued, or 0 while it accepts none.
+
+        The async slots count only if the application has an async handler.
+        """
         if self._unavailable_reason():
             return 0
         async_slots = self.settings.max_async if self.supervisor.manifest.has_async else 0
@@ -284,7 +291,8 @@ class WorkerPool:
         result is therefore the limit for the handler's kind plus the current attempts of other kinds. With 16 threads
         and 100 running async attempts, it is 116 for a synchronous handler, plus any prefetch.
 
-        In place of a handler's name, `ISOLATED_TASK` asks about a culprit, which runs alone whatever its handler is.
+        Pass `ISOLATED_TASK` as `handler` to ask about a culprit, or about a suspect that runs alone. Both need an
+        isolated worker whatever their handler is, and their jobs have `is_isolated_suspect` set.
         """
         if self._unavailable_reason() or handler in self._handlers_awaiting_worker:
             return 0
@@ -307,8 +315,8 @@ class WorkerPool:
         """Return how many attempts of a handler the pool can hold and still finish within a short time.
 
         Up to this number, a peer that receives tasks from a client runs them itself instead of passing them on. The
-        answer is 0 while the attempt that has gone longest without progress exceeds its estimate, because a handler
-        that used to be short may now be slow.
+        answer is 0 while the attempt that has gone longest without progress has run too long to count as short,
+        because a handler that used to be short may now be slow.
         """
         # `_jobs` is in the order in which `progress_at` was set.
         if (oldest := next(iter(self._jobs.values()), None)) is not None:
@@ -370,6 +378,7 @@ class WorkerPool:
         """Give the free threads to attempts that are already queued in a worker. Return how many threads are left."""
         free_threads = max(0, self._count_free_threads())
         for worker in self.supervisor.workers:
+            # `thread_jobs` counts the attempts that need a thread, and `thread_limit` those that have been granted one.
             prefetched = worker.thread_jobs - worker.thread_limit
             granted = min(free_threads, prefetched)
             worker.thread_limit += granted
@@ -412,8 +421,8 @@ class WorkerPool:
             if not candidates.workers and self._is_grouped_suspect(job):
                 self.supervisor.request_for_suspects()
                 self._queue.append(job)
-            # Every serving worker would put an async handler beside another namespace, so a new one is needed. This
-            # applies neither if no shared worker is serving at all, nor to an isolated attempt, which uses none.
+            # Shared workers are serving, but none suits the attempt's namespace, so it needs a new one. An isolated
+            # attempt is exempt, because it uses no shared worker.
             elif not candidates.workers and serving and not job.isolated:
                 namespaces_without_worker.add(job.attempt.namespace)
                 self._queue.append(job)
@@ -426,8 +435,9 @@ class WorkerPool:
     def _take_queue(self) -> list[WorkerJob]:
         """Remove and return the queued attempts in order.
 
-        An attempt stays queued while a thread of a stopped embedded peer still runs its task. If it was asked to stop,
-        it is taken nevertheless, because the caller then only reports it.
+        An embedded peer cannot kill its threads, so a handler may outlive the peer that ran before this one. A new
+        attempt of that task stays queued until the handler ends, so that the two do not overlap. An attempt that was
+        asked to stop is taken nevertheless, because the caller reports it without running it.
         """
         queue = assignment.order_queue(self._queue)
         self._queue = []
@@ -447,8 +457,8 @@ class WorkerPool:
         """Return the shared workers that may take an attempt. There are none if one should be started for it.
 
         A suspect may use only the workers for suspects, and a cached workflow uses the worker that has it in memory.
-        Any other attempt may use the workers that suit its namespace. Namespaces are mixed only if no worker suits the
-        attempt and no other can be started.
+        These candidates are *pinned*: no other worker will do. Any other attempt may use the workers in `serving` that
+        suit its namespace. Namespaces are mixed only if no worker suits the attempt and no other can be started.
         """
         if self._is_grouped_suspect(job):
             suspect_workers = self.supervisor.serving(isolated=False, for_suspects=True)
@@ -485,7 +495,7 @@ class WorkerPool:
             serving = self.supervisor.serving(isolated=True)
             return assignment.choose_isolated(job, serving, can_start_worker=self.supervisor.can_add_isolated)
         # Attempts that may be CPU-bound do not share a worker while another worker can be started. A pinned attempt
-        # could not use the new worker, so it does not wait for one.
+        # (a cached workflow or a suspect) can run only in its candidates, so it does not wait for a new worker.
         if job.may_need_core and not candidates.is_pinned and self.supervisor.can_add_shared(len(candidates.workers)):
             return assignment.choose_with_free_core(candidates.workers)
         return assignment.choose_shared(candidates.workers)
@@ -511,13 +521,14 @@ class WorkerPool:
     def _return_waiting(self, jobs: Iterable[WorkerJob], reason: str) -> None:
         """Return to the cluster those of the attempts that no worker is running.
 
-        These are the attempts in the pool's queue, those that wait in a worker, and those whose failure `_on_finished`
-        is delaying. An attempt that was asked to stop is returned with its own `stop_reason` instead of `reason`.
+        Most of them have not started: they are in the pool's queue or prefetched. The others have failed in a worker
+        that received a signal such as SIGTERM, and `_on_finished` is delaying their report in case the peer is shutting
+        down too. An attempt that was asked to stop is returned with its own `stop_reason` instead of `reason`.
         """
         returned = dict.fromkeys([job for job in list(jobs) if self._unassign_if_unstarted(job)])  # An ordered set.
         if not returned:
             return
-        # An attempt that is not in the queue has run. `_on_finished` is delaying its failure after a stop signal.
+        # The prefetched attempts have just been moved to the queue, so it now has all those that have not started.
         unstarted = set(self._queue)
         self._queue = [job for job in self._queue if job not in returned]
         for job in returned:
@@ -556,7 +567,11 @@ class WorkerPool:
                 self.workflows.on_thread_refused(worker)
 
     def on_worker_lost(self, worker: Worker, description: str) -> None:
-        """Report the attempts that a worker had started, and queue its other attempts again."""
+        """Report the running and stopping attempts of a worker that has ended, and queue its unstarted ones again.
+
+        The worker's parked workflows leave the cache, and the attempts that may have ended it become its culprit or
+        suspects. `description` continues the sentence "the worker process".
+        """
         self.workflows.on_worker_lost(worker)
         # No attempt is to blame if the worker has ended because of a shutdown, or together with the fork server.
         if not self.supervisor.is_stopping and not worker.has_lost_fork_server:
@@ -569,7 +584,7 @@ class WorkerPool:
     # --- Finished attempts ---
 
     def _on_finished(self, worker: Worker, message: AttemptFinished) -> None:
-        """Free an attempt's slot, update the estimates and the workflow cache, and report the attempt's outcome.
+        """Free an attempt's slot, update the timing estimates and the workflow cache, and report the outcome.
 
         If the attempt has failed in a worker that has received SIGTERM or a similar signal, the report waits for
         `SIGNAL_GRACE_S`. By then, the pool knows whether the peer is shutting down too.
@@ -644,10 +659,10 @@ class WorkerPool:
         """
         handler = job.attempt.handler
         if not worker.cpu.is_saturated and cpu_ms < SATURATED_CPU * ran_ms:
-            # The attempt has spent most of its time waiting, so the handler can share a core. In a saturated worker,
-            # that would prove nothing, because a CPU-bound attempt may have been waiting for the GIL.
+            # The attempt has mostly waited, so record no CPU time, which would make the handler seem CPU-bound. In a
+            # saturated worker (one that the GIL limits), even a CPU-bound attempt may have mostly waited.
             cpu_ms = 0.0
-            if job.may_need_core:
+            if job.may_need_core:  # The handler was presumed CPU-bound. Its queued attempts can now share a core.
                 self._stop_waiting_for_core(handler)
         if job.needs_thread:
             self._thread_freed_at = time.monotonic()
@@ -743,13 +758,17 @@ class WorkerPool:
     def _on_attempt_lost(self, job: WorkerJob, reason: str) -> None:
         """Report a started attempt that can execute no more code, because its worker has ended or abandoned it.
 
-        An isolated attempt fails, because no neighbour can have caused the loss. An attempt in a shared worker is
-        requeued without using a retry. An offline one cannot be requeued, so it fails if it has timed out, and
-        otherwise starts again here. The loss itself fails no attempt that was cancelled, or during a shutdown.
+        The first case that applies decides the outcome:
+
+        1. An isolated or offline attempt that has timed out gets the outcome of its timeout.
+        2. An attempt that had to stop for another reason, or whose pool is stopping, is returned.
+        3. An isolated attempt fails, unless its worker has ended because the fork server did.
+        4. An offline attempt starts again on this peer, because it cannot be requeued.
+        5. Any other attempt is requeued without using a retry.
         """
         assert job.worker is not None
         ran_ms = round((time.monotonic() - job.started_at) * 1000)
-        # An isolated attempt has no neighbour to blame, but is innocent if its worker has ended with the fork server.
+        # An isolated attempt has no neighbour that could have caused the loss.
         is_at_fault = job.isolated and not job.worker.has_lost_fork_server
         job.worker.detach(job)
         # A timeout does not count if neighbours delayed the attempt for so long that it has not had its full time.
@@ -814,7 +833,7 @@ class WorkerPool:
         """Return the outcome of an attempt that was stopped at its timeout.
 
         The attempt fails, unless its neighbours delayed it so much that it did not get its full time. It is then
-        returned.
+        returned. If it is a suspect, `next_group_size` is the size of the group in which it next runs.
         """
         if job.timeout_outcome is not None:
             return job.timeout_outcome  # It was reported and logged with `Stopping`, and must not change.
@@ -849,7 +868,8 @@ class WorkerPool:
         if self.problem or self.supervisor.is_stopping:
             self._notices.log_failures_in_peer()  # No worker can be expected soon.
             return
-        # A silent worker may be stuck, and would then lose the messages. It may also be idle, and will then beat soon.
+        # Skip a worker without a recent heartbeat, because it may be stuck and would then lose the messages. If it is
+        # only idle, its next heartbeat makes it eligible again.
         for worker in self.supervisor.serving(isolated=False):
             if worker.heartbeat.silent_s < STALL_S / 2:
                 self._notices.send_failures(worker)
@@ -900,10 +920,12 @@ class WorkerPool:
         """
         self._schedule_check()
         now = time.monotonic()
-        # Time during which the peer itself was frozen or starved says nothing about its workers.
+        # Time during which the peer itself was frozen or starved says nothing about its workers, so a late check counts
+        # as at most `RECOVERY_CHECK_S`, the interval between checks while a worker is starting, stopping or silent.
         elapsed_s = min(now - self._checked_at, RECOVERY_CHECK_S)
         self._checked_at = now
         self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
+        # The supervisor may start more workers for the queued attempts that could be CPU-bound.
         self.supervisor.check(now, elapsed_s, waiting_for_core=sum([job.may_need_core for job in self._queue]))
         self._containment.check(now, elapsed_s)
         for worker in self.supervisor.workers:
@@ -955,6 +977,7 @@ class WorkerPool:
             self._check_unstarted(worker, job, now)
         elif job.cancel_reason:
             # An attempt leaves `worker.jobs` when the worker answers the request to stop, so this one has no answer.
+            # Unlike `now`, `self.clock` stands still while the peer is frozen, so that time is not counted.
             if self.clock.now() - job.stopped_at >= STACK_WAIT_S:
                 self._stop_without_answer(worker, job, now)
         elif job.is_due(now, extension_s=min(job.delayed_s, MAX_EXTENSION_S)):
@@ -979,7 +1002,9 @@ class WorkerPool:
         has not had its full time, so it is marked with `has_timed_out_in_stall`, and is requeued without using a retry.
         """
         if worker.is_gil_hold_unexamined:
-            return  # A neighbour may hold the GIL. `Containment` soon finds out, and then adds to `job.delayed_s`.
+            # Leave the decision to a later check. `Containment` has yet to find out which attempt holds the GIL, and
+            # adds to `job.delayed_s` if it is a neighbour.
+            return
         job.has_timed_out_in_stall = job.delayed_s >= MAX_EXTENSION_S
         is_still_delayed = job.has_timed_out_in_stall and worker.watch.is_delaying
         if job.has_timed_out_in_stall and not is_still_delayed:
@@ -987,6 +1012,7 @@ class WorkerPool:
             # may share its worker, until it runs alone and its timeout counts as a failure.
             job.next_group_size = worker.bisected_group_size
         self._cancel(job, "timeout")
+        # Whether the pool's latest periodic check has found a thread in the attempt's synchronous handler or step.
         is_in_sync_call = job.seen_in_sync_call_at >= self._checked_at
         if is_still_delayed and not worker.is_process and not is_in_sync_call:
             # A neighbour blocks the event loop, so the worker cannot cancel the attempt. An in-process worker cannot be
@@ -1026,6 +1052,7 @@ class WorkerPool:
         for job in self._jobs.values():
             self._cancel(job, "draining")
         await wait_until(self._reported, self._is_drained, CANCEL_GRACE_S)
+        # An attempt may have stopped running without being reported, for example if `_on_finished` delays its failure.
         self._return_waiting(self._jobs.values(), "draining")
         await self._give_up_running()
 
@@ -1067,8 +1094,9 @@ def _requeue_delayed(job: WorkerJob, group_size: int) -> Returned:
 def _may_have_timed_out_in_stall(job: WorkerJob, outcome: AttemptOutcome) -> bool:
     """Return whether a neighbour may have used up a handler's own timeout, such as that of `asyncio.timeout`.
 
-    The caller then requeues the attempt. This applies only to a plain task that was not asked to stop, and that runs
-    with a quorum.
+    That is assumed if neighbours have delayed the attempt for at least `STALL_S`, and it has failed with an exception
+    whose type has "Timeout" in its name. The caller then requeues the attempt. The result is False for a workflow, for
+    an attempt that was asked to stop, and for an offline attempt, which cannot be requeued.
     """
     if job.delayed_s < STALL_S or job.cancel_reason or job.is_workflow or job.is_offline:
         return False

@@ -104,12 +104,12 @@ class ProcessWorker(Worker, asyncio.Protocol):
         self._init = init
         self._socket = own_end
         self._greeting: bytes | None = b""
-        """The part of the greeting that has arrived, or None once the greeting has been accepted."""
+        """What has arrived of the worker's first line, which names its build. None once that line is accepted."""
         self._reader = FrameReader[FromWorker](msgspec.msgpack.Decoder(FromWorker))
         self._transport: asyncio.Transport | None = None
         self._congested = False
-        """Whether `SEND_BUFFER_BYTES` wait to be sent."""
-        # The event loop holds only a weak reference to a task.
+        """Whether the unsent data has reached the limit of `SEND_BUFFER_BYTES`."""
+        # This attribute keeps the asyncio task alive, because the event loop holds only a weak reference to it.
         self._connecting = self._loop.create_task(self._loop.create_unix_connection(lambda: self, sock=own_end))
 
     @property
@@ -226,9 +226,10 @@ class ForkedReaper:
         self.pid = 0
         self.exit_code: int | None = None
         self.is_collect_pending = False
-        """Whether the server has yet to answer a `CollectWorker`."""
+        """Whether the server has yet to answer a request for the exit code (`CollectWorker`)."""
         self._server = server
         self._pending_signals: set[int] = set()
+        """The signals to send as soon as `pid` is known."""
 
     def on_forked(self, pid: int) -> None:
         """Record the process ID, and send the signals that have waited for it."""
@@ -276,7 +277,11 @@ class ForkServer:
         return self._requested[-1]
 
     def on_message(self, message: FromWorker) -> None:
-        """Pass the server's answer to the `ForkedReaper` that waits for it."""
+        """Store the server's answer in the `ForkedReaper` that represents the worker process in question.
+
+        The server answers two requests: to fork a worker, and to *collect* a worker's exit code. It answers forks in
+        the order of the requests. A failed fork is reported as a process that has exited with code 1.
+        """
         match message:
             case WorkerForked(pid):
                 self._forked[pid] = self._requested.popleft()

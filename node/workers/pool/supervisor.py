@@ -156,7 +156,7 @@ class WorkerSupervisor:
         self.find_next_schedule_s: Callable[[], float] = lambda: math.inf
         """Returns the seconds until a schedule of the cluster is next due."""
         self._max_shared = self._settings.max_processes if self._load_local is None else 1
-        """The most shared workers that are started for the sake of throughput."""
+        """The most shared workers that may divide the same load. An embedded peer has only the one in this process."""
         self._may_fork = self._settings.start_method == "fork" and supports_forks()
         self._fork_server: ForkServer | None = None
         """While it is set, all worker processes are its forks."""
@@ -165,11 +165,13 @@ class WorkerSupervisor:
         self._overloaded_s = 0.0
         """How long all shared workers have been CPU-bound."""
         self._lease_until = -math.inf
+        """The end of the peer's lease, which is passed to each new worker."""
         self._first_start = asyncio.Event()
         """Set when the first worker has become ready or has failed."""
         self._is_start_failure_fatal = False
         """Whether a failed start prevents the peer from starting."""
         self._start_timeout_s = START_TIMEOUT_S[0]
+        """The time limit for the start of a worker process. It grows whenever a worker exceeds it."""
         self._start_problem = ""
         """Why the latest start has failed, or "" if a worker has become ready since."""
         self._isolated_start_problem = ""
@@ -185,10 +187,13 @@ class WorkerSupervisor:
         """Set whenever a worker has ended."""
 
     async def start(self, wait_s: float | None) -> None:
-        """Start the first worker, and wait up to `wait_s` for it. `check` retries a start that fails or hangs.
+        """Start the first worker, and wait up to `wait_s` until it is ready or has failed.
+
+        If `wait_s` is None, the wait has no limit, and the peer cannot start without the worker. Otherwise, a failure
+        is not raised, and `check` later retries a start that fails or hangs.
 
         Raises:
-            HandlerModuleError: `wait_s` is None, which requires a worker, and the worker failed.
+            HandlerModuleError: The worker failed to start, and `wait_s` is None.
         """
         self._is_start_failure_fatal = wait_s is None
         self._start_worker(isolated=False)
@@ -358,7 +363,11 @@ class WorkerSupervisor:
         return self._has_isolated_tasks and self._fork_server is not None and not self._settings.stops_last_worker
 
     def _must_scale_up(self) -> bool:
-        """Return whether a peer that has scaled to zero needs a shared worker again."""
+        """Return whether a peer that has scaled to zero needs a shared worker again.
+
+        It needs one if it has work for one, if a `problem` keeps it from running tasks, or if the application's start
+        hooks have not run for `START_HOOKS_INTERVAL_S`.
+        """
         if self._needs_shared_worker() or self.problem:
             return True  # With a problem, the peer claims no task, so only a successful start can clear it.
         # Start hooks may do background work, so they must run now and then. An isolated worker runs them too.
@@ -519,10 +528,11 @@ class WorkerSupervisor:
             self.kill(worker, "its stop hooks or other threads did not finish in time")
 
     def _retire_idle(self, shared: list[Worker], now: float) -> None:
-        """Retire the idle workers that the peer does not keep ready. `shared` has the serving ones, oldest first.
+        """Retire the idle workers that the peer does not keep ready.
 
-        The peer keeps its oldest shared worker unless it may scale to zero, and its oldest isolated one if
-        `_keeps_isolated_ready`. This method does not call `retire`, which would count each idle worker as a restart.
+        `shared` lists the shared workers that serve, oldest first. The peer keeps the oldest of them unless it may
+        scale to zero, and its oldest isolated worker if `_keeps_isolated_ready`. This method does not call `retire`,
+        which would count each idle worker as a restart.
         """
         isolated = self.serving(isolated=True)
         spare_isolated = isolated[1:] if self._keeps_isolated_ready else isolated
@@ -542,6 +552,7 @@ class WorkerSupervisor:
             # If the shared worker has never had an attempt, the peer seems to run only isolated tasks, so the worker
             # merely uses memory. If it has had one, the peer runs both kinds and keeps a worker ready for each.
             return not last.assigned_count
+        # The worker stays if a schedule is due soon, because importing the application again costs more than idling.
         return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:
@@ -614,8 +625,9 @@ class WorkerSupervisor:
                 self.retire(worker, f"it uses {used:,} bytes of memory")
 
     def on_assigned(self, worker: Worker, job: WorkerJob) -> None:
-        """Note whether the peer has isolated tasks, and replace a worker that has received its last attempt."""
-        # An isolated suspect does not count, because its task has not asked for isolation.
+        """Note that `worker` has received `job`, and replace the worker if it has reached `recycle_after_tasks`."""
+        # Once a task has asked for isolation, the peer may keep an isolated worker ready for the next one. A suspect
+        # does not count, because it is isolated only to protect the shared workers.
         self._has_isolated_tasks |= job.isolated and not job.is_isolated_suspect
         if worker.is_process and worker.assigned_count == self._settings.recycle_after_tasks:
             self.retire(worker, "it has reached `recycle_after_tasks`")
@@ -686,6 +698,7 @@ class WorkerSupervisor:
                 self._listener.on_message(worker, message)
 
     def _on_startup_message(self, worker: Worker, message: FromWorker) -> None:
+        """Handle a message in which a starting worker or fork server reports its progress, readiness or failure."""
         match message:
             case WorkerStarting(pid, step):
                 worker.pid = pid
@@ -701,7 +714,10 @@ class WorkerSupervisor:
                 self._abort_start(worker, problem)
 
     def _on_ready(self, worker: Worker, message: WorkerReady) -> None:
-        """Let a started worker serve, clear the problems of earlier starts, and adopt its handlers."""
+        """Let a started worker serve, and clear the errors of earlier failed starts.
+
+        If the worker has imported changed handlers, the peer advertises them and retires the workers with the old code.
+        """
         if worker.kill_reason:
             return  # The message was on its way when the peer killed the worker.
         worker.ready = True
@@ -735,7 +751,10 @@ class WorkerSupervisor:
             self._listener.on_manifest_changed()
 
     def on_exit(self, worker: Worker, description: str) -> None:
-        """Handle the end of a worker. `description` continues a sentence that begins with "the worker process"."""
+        """Handle the exit of a worker or of the fork server. A worker is removed, and replaced if necessary.
+
+        `description` continues a sentence that begins with "the worker process".
+        """
         worker.has_exited = True
         if self._fork_server is not None and worker is self._fork_server.process:
             self._on_server_lost(self._fork_server, description)
@@ -746,7 +765,8 @@ class WorkerSupervisor:
         if not is_expected:
             self._record_unexpected_exit(worker, description)
         if not worker.ready:
-            # Another fork would have the same code. A new interpreter imports it again, and it may have been fixed.
+            # The worker has exited during its startup, and another fork would run the same code. A new fork server
+            # imports the application again, which may have been fixed by then.
             self._stop_unused_server(STOP_TIMEOUT_S)
         self._listener.on_worker_lost(worker, description)
         self._replenish()

@@ -30,6 +30,7 @@ class SurvivingHandlers:
     """The task locks in a data directory that this peer has locked."""
 
     def __init__(self, directory: Path) -> None:
+        """Find the lock files of earlier peers. Warn about those that are still locked, and delete the others."""
         self._directory = directory
         self._tasks = {TaskId(path.name.removeprefix(PREFIX)) for path in directory.glob(f"{PREFIX}*")}
         for task in sorted(self._tasks):

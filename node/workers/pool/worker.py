@@ -228,9 +228,10 @@ class Worker(ABC):
         self.evacuation_reason = ""
         """Why the worker is being evacuated, such as "a handler blocked the event loop", or "" if it is not."""
         self.has_innocent_attempts = False
-        """Whether the worker has held attempts other than the culprit that its evacuation takes away from it.
+        """Whether the worker's evacuation requeues any attempt that is not a culprit.
 
-        It is then killed instead of stopped, so that their cleanup cannot run while other workers repeat them.
+        The worker is then killed, because an orderly stop would run the cleanup of those attempts while other workers
+        repeat them.
         """
         self.stop_deadline: float | None = None
         """Set when the worker is expected to exit, to the time on the pool's `RunningClock` by which it must have."""
@@ -258,7 +259,7 @@ class Worker(ABC):
         self.step_limit = 1
         """This worker's share of `workers.max` for the synchronous steps of those workflows."""
         self.core_jobs = 0
-        """The number of `jobs` that may need a core."""
+        """The number of `jobs` whose handler is CPU-bound, or may be because it has never finished on this peer."""
         self._slots = SlotAllocator()
 
         # Messages.
@@ -318,8 +319,8 @@ class Worker(ABC):
     # --- Attempts ---
 
     def assign(self, job: WorkerJob) -> None:
-        """Give an attempt a slot, and queue the message that starts it."""
-        self.affinity.add(job)
+        """Give an attempt a slot in the worker's shared memory (`state`), and queue the message that starts it."""
+        self.affinity.add(job)  # This records the attempt's namespace, to keep async handlers apart from other ones.
         job.worker = self
         job.slot = self._slots.take()
         self.state.reset(job.slot)
@@ -331,9 +332,10 @@ class Worker(ABC):
         self.send(RunAttempt(job.slot, job.attempt))
 
     def detach(self, job: WorkerJob) -> None:
-        """Remove an attempt from `jobs`, and give up its thread.
+        """Remove an attempt from `jobs` and from the counts of each kind of job, and give up its thread.
 
-        Its slot stays in use until `release_slot`, because the worker may still write to it or send messages about it.
+        The attempt's slot, which is its position in the worker's shared memory, stays in use until `release_slot`. The
+        worker may still write to that slot or send messages about it.
         """
         del self.jobs[job.slot]
         job.worker = None

@@ -24,6 +24,8 @@ class Location(NamedTuple):
 
 
 class CachedWorkflows:
+    """Tracks which worker has each cached workflow, and counts the cache hits and replays."""
+
     def __init__(self, settings: WorkerSettings) -> None:
         self.cache = WorkflowCache(settings.cached_workflows, settings.cache_bytes, _send_eviction)
         self.hits = 0
@@ -57,7 +59,7 @@ class CachedWorkflows:
             self.cache.evict(task, "stale")
 
     def on_finished(self, job: WorkerJob, worker: Worker, report: WorkflowReport) -> None:
-        """Update the metrics, and add the workflow to the cache if the worker has kept it."""
+        """Update the metrics after a workflow's attempt, and cache the workflow if the worker has kept it in memory."""
         self.hits += report.was_cached
         if report.replay_ms is not None:
             self.replays += 1
@@ -66,7 +68,8 @@ class CachedWorkflows:
             task = job.attempt.task
             location = Location(worker, job.attempt.fence, report.has_thread)
             self.cache.add(task, location, report.cached_bytes, time.monotonic())
-            if self._is_memory_low:  # The workflow was added so that its eviction tells the worker to free it.
+            # A workflow is added even if memory is low, because its eviction is what tells the worker to free it.
+            if self._is_memory_low:
                 self.cache.evict(task, "memory")
 
     def on_worker_lost(self, worker: Worker) -> None:

@@ -138,7 +138,10 @@ class AttemptLink:
         return response
 
     def _call(self, request: RpcRequest) -> RpcResponse:
-        """Send a request and wait for the response. An interruption that is due takes effect after the call."""
+        """Send a request and wait for the peer's response.
+
+        If the calling handler or step must be interrupted, that happens only when it returns from Quorate's code.
+        """
         if self._peer.is_in_forked_child:
             return Refused("forked", "the context cannot reach the cluster from a forked process; use it in the parent")
         response = Future[RpcResponse]()

@@ -64,6 +64,7 @@ class AttributedCoroutine(Coroutine[Any, Any, Any]):
         """Run the coroutine until it next awaits. If its attempt is abandoned, suspend the task forever instead."""
         activity_id = self._state.enter(NO_SLOT if self._owner is None else self._owner.slot, ActivityKind.LOOP)
         if activity_id == ABANDONED:
+            # Without this reference, garbage collection of the task would run its `finally` blocks.
             _abandoned_tasks.add(asyncio.current_task())
             never_done = asyncio.get_running_loop().create_future()
             return next(never_done.__await__())  # This gives the task what `await never_done` would.

@@ -108,7 +108,9 @@ class BodyThreads:
             try:
                 turn()
             except BaseException:
-                self.hand_over()  # The thread must leave `_running`: reading an ended thread's CPU clock can crash.
+                # The exception ends this thread, so its turn must no longer count as running. The standby reads the
+                # CPU clocks of running turns, and reading the clock of an ended thread can crash the process.
+                self.hand_over()
                 raise
             del turn  # It would keep the workflow in memory while this thread waits.
             turn = self._take_next() or self._await_turn()

@@ -253,6 +253,7 @@ def _run_worker(
     stop_signals: StopSignals,
 ) -> None:
     """Run the start hooks, then the attempts until the peer stops the worker, and then the stop hooks."""
+    # If memory runs out, Linux should kill this worker rather than the peer or the fork server.
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")
     state = SharedState(memory_fd)

@@ -147,7 +147,7 @@ class HandlerLoop:
     def spawn(
         self, function: Callable[[], Coroutine[Any, Any, None]], variables: contextvars.Context, owner: Context
     ) -> None:
-        """Run `function()` as an asyncio task of an attempt, with the given context variables."""
+        """Run `function()` with the given context variables, in an asyncio task attributed to the attempt `owner`."""
 
         def create_task() -> None:
             task = asyncio.create_task(function(), context=variables)
@@ -187,7 +187,10 @@ class HandlerLoop:
         loop.stop()
 
     def _ensure_started(self) -> asyncio.AbstractEventLoop:
-        """Create the loop and its thread. If the OS refuses the thread, callbacks wait for `ensure_thread`."""
+        """Return the loop, after creating it and starting its thread if necessary.
+
+        If the OS refuses the thread, the loop only queues its callbacks until a later call succeeds in starting one.
+        """
         if self._loop is None:
             # A loop keeps the context variables of its creator, which may be a workflow.
             self._loop = contextvars.Context().run(self._create_loop)

@@ -104,7 +104,8 @@ def _become_reaper(server: int) -> None:
     """Turn this child of the server into a reaper, and fork the worker from it. Return only in the worker.
 
     The reaper waits for the worker, kills whatever the worker has left running, and exits. If it cannot fork, it exits
-    with the error number, which the peer sees as a worker that has ended during startup.
+    with the error number, which the peer sees as a worker that has ended during startup. `server` is the process ID of
+    the fork server, whose exit the reaper also watches for.
     """
     os.setsid()  # A handler that signals its process group must not reach the other workers.
     reaper.adopt_descendants()

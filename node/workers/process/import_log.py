@@ -57,7 +57,10 @@ class ImportLog:
             self._record([os.path.join(arguments[0], "*")])
 
     def _record(self, paths: Iterable[str]) -> None:
-        """Append the paths that the log lacks, with the symbolic links in their directories resolved."""
+        """Append the paths that the log lacks, with the symbolic links in their directories resolved.
+
+        This runs inside the application's imports, which an `OSError` would break, so such an error is ignored.
+        """
         with contextlib.suppress(OSError):
             entries = {os.path.join(os.path.realpath(head), tail) for head, tail in map(os.path.split, paths)}
             new_entries = entries - self._recorded

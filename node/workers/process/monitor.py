@@ -50,7 +50,7 @@ class Monitor:
     stopper: AttemptStopper
     heartbeat: Heartbeat
     wake: threading.Event
-    """Makes the next round begin at once."""
+    """Makes the next pass through the monitor's loop begin at once."""
     find_retire_reason: Callable[[], str]
     """Returns why the worker should be replaced, or ""."""
 
@@ -77,7 +77,7 @@ class Monitor:
             self.wake.set()
 
     def _run(self) -> None:
-        """Run the periodic checks and send a heartbeat, until `stop`. One pass through this loop is a *round*."""
+        """Run the periodic checks and send a heartbeat, and repeat that until `stop` is called."""
         while not self._is_stopped:
             self.wake.clear()
             self._retire_if_needed()
@@ -87,7 +87,8 @@ class Monitor:
             self.stopper.interrupt_overdue()
             self._check_steps()
             self._retry_refused_threads()
-            self.workflows.check(is_idle=self._is_idle and self._has_no_arrivals)  # An attempt may have just arrived.
+            # `_is_idle` was computed before the last sleep, so it is outdated if an attempt has arrived since then.
+            self.workflows.check(is_idle=self._is_idle and self._has_no_arrivals)
             self._check_loop()
             # The heartbeat passes through the event loop, so that the peer notices if async attempts are blocked. It
             # bypasses a loop that only waits for a large value from the peer, because that is not a stall.
@@ -121,9 +122,11 @@ class Monitor:
                     self.stopper.stop(active, "lost")
 
     def _check_steps(self) -> None:
-        """Time out and interrupt the steps that are due, and give up stuck ones if the peer can kill the worker.
+        """Time out and interrupt the steps that are due, wake overdue workflows, and handle stuck steps.
 
-        While the event loop is blocked, also wake the workflows that are due, because their timers are its callbacks.
+        The event loop normally wakes a workflow whose timer is due, so the monitor does that only while the loop is
+        blocked. A *stuck* step has ignored its timeout or cancellation, and ends only with its process. If all attempts
+        wait only for such steps and the worker has its own process, they are stopped so that the peer kills the worker.
         """
         self.steps.check()
         if self.heartbeat.is_loop_blocked:

@@ -62,7 +62,8 @@ def supervise(worker: int, parent: int, *, adopts: bool = True) -> int:
     """Wait for a worker, kill its descendants and return the reaper's exit code.
 
     The caller must have blocked all signals, which then stay pending until `sigwait` takes them. `adopts` is the result
-    of `adopt_descendants`. Without it, the reaper cannot find the descendants, and kills the worker's process group.
+    of `adopt_descendants`. If it is false, the reaper cannot find the descendants, and kills the worker's process group
+    instead.
     """
     signal.signal(signal.SIGCHLD, lambda *_: None)  # Without a handler, macOS discards the signal.
     if not prctl(PR_SET_PDEATHSIG, KILL_SIGNAL):  # The system cannot signal the parent's exit, so poll for it.

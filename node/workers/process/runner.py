@@ -150,8 +150,8 @@ class AttemptRunner:
     def start(self) -> None:
         """Run the start hooks, record the context variables and process state that they leave, and start the monitor.
 
-        From then on, a client in this process can ask the worker which task is calling it. Raise `HandlerModuleError`
-        if a hook fails.
+        The monitor is the thread that sends heartbeats, watches the lease and interrupts handlers. This method also
+        lets a client in this process ask the worker which task is using it. Raise `HandlerModuleError` if a hook fails.
         """
         for hook in self._registry.hooks.on_worker_start:
             self._peer.send(WorkerStarting(os.getpid(), f"running the start hook {hook.name}"), batch=False)
@@ -172,8 +172,9 @@ class AttemptRunner:
         """Do the work of the worker's main thread until `StopWorker`, and then shut the worker down.
 
         In an isolated worker, this thread runs the synchronous handlers. In a shared one, it runs the hooks for outbox
-        deliveries. Afterwards, it waits for the evicted workflows to unwind, runs the stop hooks in reverse order of
-        their registration, and closes the event loop.
+        deliveries. Afterwards, it waits for the functions that have left the workflow cache to unwind, runs the stop
+        hooks in reverse order of their registration, and closes the event loop. Finally, it unregisters the function
+        with which other code in this process finds the ID of the calling task.
         """
         if self._mode.isolated:
             self._threads.serve()  # Only on the main thread can a signal end a handler's blocking call.
@@ -227,8 +228,8 @@ class AttemptRunner:
             # No handler has started the `startup_threads`. They are None in an embedded peer, where any thread may be
             # the application's own.
             return ""
-        # A greenlet, or a thread that outlived its attempt, may work for any running task. The client needs the ID only
-        # to identify the cluster, so any will do.
+        # A greenlet, or a thread that outlived its attempt, may work for any running task. Any of their IDs will do,
+        # because the client only looks the task up to learn whether this worker belongs to the client's cluster.
         return next((active.context.task for active in self._attempts.snapshot()), "")
 
     def list_tasks_in_threads(self) -> set[TaskId]:
@@ -332,7 +333,8 @@ class AttemptRunner:
         """Record that an attempt starts now and return True, or finish it as not started and return False.
 
         The attempt does not start if it was asked to stop while it was queued, if the worker is draining, or if the
-        peer has *revoked* it, which means taken it back in order to run it elsewhere.
+        peer has *revoked* it, which means taken it back in order to run it elsewhere. The last two cases are both
+        reported as `no_free_thread`, the reason with which the peer also returns attempts that wait for a thread.
         """
         reason = active.context.peek_stop_reason()
         if not reason and (self._attempts.is_draining or not self._state.begin(active.slot)):
@@ -346,7 +348,10 @@ class AttemptRunner:
         return True
 
     def _start_workflow(self, active: ActiveAttempt, parked: WorkflowHost | None) -> None:
-        """Continue a parked workflow, or else create a host that replays the journal."""
+        """Start a workflow's attempt on its `parked` host, or else on a new host that replays the journal.
+
+        If the attempt may no longer start, `_begin` reports that to the peer. A new host starts when first notified.
+        """
         if not self._begin(active):
             if parked is not None:
                 parked.evict()  # It has left the cache for this attempt, so nothing else would free it.
@@ -362,7 +367,10 @@ class AttemptRunner:
             parked.resume(active)
 
     def _run(self, active: ActiveAttempt) -> None:
-        """Run a synchronous handler on this thread and send its outcome, unless the peer has requeued the attempt."""
+        """Run a synchronous handler on this thread, and send its outcome.
+
+        The handler does not run if `_begin` has reported the attempt as not started, or if the peer has abandoned it.
+        """
         if not self._begin(active) or self._attempts.enter_call(active) == ABANDONED:
             return
         cpu_before_s = time.thread_time()
@@ -382,7 +390,7 @@ class AttemptRunner:
         """
         slot, handler, context, link = active
         if not self._begin(active):
-            return
+            return  # The attempt may not start, and `_begin` has returned it to the peer.
         link.task = asyncio.current_task()
         if _may_have_large_values(context.assignment):
             await _prefetch(context, link)
@@ -392,9 +400,9 @@ class AttemptRunner:
         outcome = await invoke_async_handler(handler, context)
         # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
         while context.cancelled.reason and self._loop.executor.has_calls(context):
-            # The worker interrupts that thread only while `is_interrupted` is false. Cancelling the asyncio task has
-            # set the flag, although the thread got no exception, so clear it. Once the worker has told the peer that it
-            # is interrupting the attempt, `&=` leaves the flag unchanged, so that the thread gets only one exception.
+            # The worker raises an exception in that thread only while `is_interrupted` is false, and announces this to
+            # the peer first. Before the announcement, only the cancellation of the asyncio task can have set the flag,
+            # so clear it. After the announcement, keep its value, so that the thread gets only one exception.
             context.notifier.is_interrupted &= link.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)
@@ -442,7 +450,8 @@ async def _prefetch(context: Context, link: AttemptLink) -> None:
     wanted = [blob for stored in values for blob in find_blobs(stored)]
     if not wanted:
         return
-    # The attempt must report an outcome even if it is cancelled, or if the OS refuses a thread.
+    # The attempt must report an outcome, so neither a cancellation nor the `RuntimeError` with which Python reports
+    # that it cannot start a thread may propagate.
     with contextlib.suppress(asyncio.CancelledError, RuntimeError):
         fetching = context.open_values().prefetch(wanted, link.call_async)
         context.unreadable_blobs = await await_until_stopped(fetching, context)

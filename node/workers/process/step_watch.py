@@ -107,7 +107,11 @@ class StepWatch:
             watched.active.link.step_interruptions.pop(step.context, None)
 
     def check(self) -> None:
-        """Report the steps whose last threads have ended, and time out or interrupt the others when they are due."""
+        """Report the steps whose last threads have ended, and time out or interrupt the others when they are due.
+
+        The steps of abandoned attempts are forgotten without a report. Each check also recomputes `is_urgent` and
+        `has_stuck_step`: it clears them, and `_check_running` sets them if a step needs an early check or is stuck.
+        """
         now = self._clock.now()
         steps = list(self._steps.values())
         self._discount_blocked_loop(steps, now)
@@ -130,7 +134,7 @@ class StepWatch:
             step.time_out(self._format_stack(watched))
         if step.context.cancelled.reason:
             self._stop(watched, now)
-        # `stopped_at` is infinite until the step is asked to stop.
+        # `stopped_at` is when the step was first asked to stop, or infinity. It then has `CLEANUP_S` to end.
         is_stopping = watched.stopped_at <= now < watched.stopped_at + CLEANUP_S
         is_due_soon = watched.due_at - now < DUE_SOON_S
         # The monitor checks again sooner if any step is urgent.
@@ -162,10 +166,15 @@ class StepWatch:
         self._is_probe_pending = False
 
     def _format_stack(self, watched: _Watched) -> str:
-        """Return the stack of a step in its own thread, or else in another thread or in a child task."""
+        """Return the formatted stack of the code that a step is executing.
+
+        The search tries the step's own thread, then any other thread that runs its code, then an asyncio task that it
+        has started. If the step's own asyncio task is suspended, its frames precede those that the search finds.
+        """
         step = watched.step
         link = watched.active.link
-        greenlet = None if step.is_async else link.greenlet  # Under gevent, a synchronous step runs in a greenlet.
+        # Under gevent, a synchronous step runs in a greenlet, whose frames have the key 0 in `frames_by_thread`.
+        greenlet = None if step.is_async else link.greenlet
         frames_by_thread = find_threads(step.context, greenlet)
         own_thread = self._loop.thread if step.is_async else link.thread
         frames = frames_by_thread.get(own_thread or 0) or next(iter(frames_by_thread.values()), [])
@@ -175,9 +184,9 @@ class StepWatch:
         return format_stack(add_awaiting_frames(task, frames))
 
     def _stop(self, watched: _Watched, now: float) -> None:
-        """Interrupt a step that was asked to stop, when it has had its time to do so by itself.
+        """Interrupt a step that was asked to stop, once its grace period has passed.
 
-        Each check calls this method until the step ends, because a try to interrupt it may miss. If the worker may not
+        Each check calls this method until the step ends, because an interruption can fail. If the worker may not
         interrupt handlers, the method only checks whether the step is stuck.
         """
         context = watched.step.context
@@ -218,8 +227,8 @@ class StepWatch:
             greenlet = None if step.is_async else link.greenlet
             interruption = Interruption(step.context, partial(self._announce, watched), greenlet)
             link.step_interruptions[step.context] = interruption
-        # Only an isolated worker handles the signal that interrupts its main thread. The blocked threads are those of
-        # workflow functions that wait in a synchronous call, so the search for the step's code skips them.
+        # Only an isolated worker handles SIGURG, with which its main thread is interrupted. The search for the step's
+        # threads skips `_blocked_threads`, in which workflow bodies are waiting in a synchronous call.
         interruption.try_from_outside(signals_main_thread=self._mode.isolated, ignored=self._blocked_threads)
         if self._is_loop_blocked:
             interruption.try_child_task(self._loop.thread)

@@ -56,7 +56,8 @@ class AttemptStopper:
         """Send a handler's stack to the peer, set its cancellation signal, and let the monitor interrupt it later.
 
         The stack is taken first, so that it shows where the handler was and not its cleanup. The peer reports the
-        attempt as stopping when it receives the stack. No stack is sent for an attempt that has not started.
+        attempt as stopping when it receives the stack. No stack is sent for an attempt that has not started, or that
+        only waits for a blocked event loop. The monitor interrupts a handler only if the worker's mode permits that.
         """
         if active.link.stopped_at:
             return  # It has been asked before, and keeps the first reason.
@@ -100,9 +101,14 @@ class AttemptStopper:
         return frames
 
     def _find_frames(self, context: Context, link: AttemptLink) -> list[FrameType]:
-        """Return the frames of a handler or step in its own thread, or else in another thread or in a child task."""
+        """Return the stack frames of the handler or step that `context` belongs to, or [] if none are found.
+
+        Prefer its own thread, then any other thread that runs its code, and then an asyncio task that it has created
+        and that the event loop is running.
+        """
         frames_by_thread = find_threads(context, link.greenlet, self.blocked_threads)
         # Only synchronous code sets `link.thread`. Async code runs in the thread of the event loop.
+        # Under gevent, `find_threads` returns the frames of the greenlet with the key 0.
         own_thread = link.thread or self.loop.thread or 0
         frames = frames_by_thread.get(own_thread) or next(iter(frames_by_thread.values()), [])
         return frames or find_child_frames(context, self.loop.thread)
@@ -158,8 +164,8 @@ class AttemptStopper:
 def _find_handler_task(link: AttemptLink) -> "asyncio.Task[Any] | None":
     """Return the asyncio task whose `await` keeps an attempt from ending, if there is one."""
     workflow = link.workflow
-    # `link.thread` is set while a workflow runs a synchronous step. As for a synchronous handler, `link.task`
-    # then runs the coroutine that the step has returned, if any.
+    # A workflow can have several asyncio tasks, so it selects one itself. The exception is a synchronous step, during
+    # which `link.thread` is set. If that step has returned a coroutine, `link.task` is the task that runs it.
     if workflow is not None and link.thread is None:
         return workflow.find_busy_task()
     return link.task

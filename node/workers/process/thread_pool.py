@@ -65,8 +65,9 @@ class ThreadPool:
     def ensure_thread(self) -> bool:
         """Try again to wake or start a thread for a waiting job. Return False if the job is still without one.
 
-        The monitor polls this, because the operating system may have refused a thread earlier. The result is True if no
-        job may start now, or if this pool never starts threads.
+        The worker's monitor polls this method, because the operating system may have refused a thread earlier. The
+        result is True if a thread is on its way (`_is_wakeup_pending`), if no job may start now, or if this pool never
+        starts threads, as in an isolated worker.
         """
         with self._lock:
             self._wake_one()
@@ -156,7 +157,7 @@ class ThreadPool:
             return
         if self._idle:
             self._is_wakeup_pending = True
-            self._idle.pop().release()
+            self._idle.pop().release()  # Each idle thread waits on a lock of its own.
         elif self._start_threads:  # The pool of an isolated worker starts no threads.
-            # If the OS refuses the thread, the job waits for `ensure_thread`, or the peer takes it back.
+            # If the OS refuses the thread, the job waits until `ensure_thread` tries again or the peer takes it back.
             self._is_wakeup_pending = start_worker_thread(self.serve, f"quorate-worker-{self._threads + 1}") is not None

@@ -71,7 +71,7 @@ class Turn:
             return True
 
     def borrow(self) -> bool:
-        """Take the turn if the function waits. Return whether the caller has it, and must call `give_back`."""
+        """Take the turn if the function is waiting. After a result of True, the caller must call `give_back`."""
         with self._lock:
             if self.state is TurnState.IDLE:
                 self.state = TurnState.BORROWED_WHILE_IDLE

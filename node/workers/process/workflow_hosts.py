@@ -91,12 +91,13 @@ class WorkflowHosts:
         """Whether an evicted function has been unwinding for too long, so that the worker should be replaced."""
         self.is_closed = False
         self.garbage_bytes = 0
-        """The estimated memory of the workflows that have ended since the latest collection."""
+        """The estimated memory of the workflows that have ended since this class last ran the garbage collector."""
         self._clock = clock
         self._may_interrupt = may_interrupt
+        """Whether a function that has been unwinding for too long is interrupted, rather than only logged."""
         self._has_cache = has_cache
         self._thread_refused_at: float | None = None
-        """Set while the worker is short of threads."""
+        """When the operating system last refused to start a thread, or None if it has not done so recently."""
         self._last_collection = _Collection(ended_at=0.0, duration_s=0.0)
 
     def may_park(self, *, needs_thread: bool) -> bool:
@@ -152,8 +153,8 @@ class WorkflowHosts:
     def on_thread_refused(self) -> None:
         """Use fewer threads for the next `THREAD_SHORTAGE_S`, because the operating system has refused to start one.
 
-        During that time, idle threads exit, and no function is parked if it would keep a thread. The peer evicts such
-        functions that are already parked, when it receives the monitor's `ThreadRefused`.
+        During that time, idle threads exit, and no workflow is parked if it would keep a thread. This method evicts
+        nothing. The caller sends `ThreadRefused` to the peer, which evicts the parked workflows that hold a thread.
         """
         is_new_shortage = self._thread_refused_at is None
         if is_new_shortage and self.parked:
@@ -164,9 +165,9 @@ class WorkflowHosts:
     def check(self, *, is_idle: bool = False) -> None:
         """Do the periodic maintenance of the worker's workflows, without blocking.
 
-        Interrupt the evicted functions that take too long to unwind. Keep idle threads again once no new thread has
-        been refused for `THREAD_SHORTAGE_S`. Schedule a garbage collection if one is due, which is sooner if the
-        worker `is_idle`.
+        Interrupt the evicted functions that take too long to unwind. End a thread shortage, during which idle
+        threads exit, once the operating system has refused no new thread for `THREAD_SHORTAGE_S`. Schedule a garbage
+        collection if one is due, which is sooner if the worker `is_idle`.
         """
         now = time.monotonic()
         self._stop_overdue(UNWIND_S)
@@ -181,7 +182,8 @@ class WorkflowHosts:
     def _stop_overdue(self, limit_s: float) -> None:
         """Try to interrupt the evicted functions that have been unwinding for over `limit_s`.
 
-        Set `has_stuck_function` if a thread has been found in the code of such a function.
+        `stop_unwinding` returns True once it has found a thread in the code of such a function, which is then stuck.
+        In that case, set `has_stuck_function`, so that the worker is replaced.
         """
         now = self._clock.now()
         for host in self.unwinding.copy():
@@ -226,8 +228,9 @@ class WorkflowHost:
         self._was_cached = False
         """Whether the current attempt has continued a parked function."""
         self._interruption: Interruption | None = None
-        """Set by `stop_unwinding` when it has found the evicted function still running, and has logged that."""
+        """Interrupts a function that keeps running after its eviction. None until `stop_unwinding` has logged that."""
         self._turn = Turn()
+        """Admits one thread at a time to the execution, and remembers whether an event has arrived meanwhile."""
         self._activity_id = ABANDONED
         """The ID of the function's latest activity. `ABANDONED` before its first turn, or if the peer requeued it."""
         self._unblocked = threading.Lock()
@@ -243,7 +246,7 @@ class WorkflowHost:
         self.execution = create_execution(self.handler, self._active.context, self, copy_variables(self._variables))
 
     def resume(self, active: ActiveAttempt) -> None:
-        """Continue the parked function in a new attempt."""
+        """Continue the parked function in a new attempt, and reset the step times, which are reported per attempt."""
         self._active = active
         self.fence = active.context.raw_fence
         self._was_cached = True
@@ -258,13 +261,13 @@ class WorkflowHost:
     def stop_unwinding(self, *, may_interrupt: bool) -> bool:
         """Log and try to interrupt an evicted function that has been unwinding for too long, for example in `finally`.
 
-        Return False if no thread is in the function's code, so that it is not at fault. Once a thread has been found
-        there, this and all later calls return True. The caller repeats the call, because a try to interrupt may miss.
-        Without `may_interrupt`, which is a setting in an embedded peer, the function is only logged.
+        Return whether the function is stuck, which means that this call or an earlier one has found a thread running
+        its code. The caller repeats the call, because a thread cannot be interrupted at every point. `may_interrupt` is
+        false in an embedded peer without the setting `interrupt_in_process`. The function is then only logged.
         """
         context = self.execution.context
         greenlet = self._active.link.greenlet
-        blocked = self._hosts.blocked_threads
+        blocked = self._hosts.blocked_threads  # These threads only wait in a synchronous call, so they are skipped.
         if self._interruption is None:  # The function is logged only once.
             threads = {} if self.execution.thread is None else find_threads(context, greenlet, blocked)
             if not threads:
@@ -331,8 +334,9 @@ class WorkflowHost:
     def block(self, timeout_s: float | None) -> None:
         """Wait on the function's own thread for an event or for `timeout_s`, as a synchronous call must.
 
-        The thread gives up the turn meanwhile, and has it again when this method returns. It does not count as
-        executing the attempt while it waits, and the queued turns of other workflows go to another thread.
+        Only the thread that holds `_turn` may be in the execution. This thread gives it up, and holds it again when the
+        method returns. Meanwhile, the thread does not count as executing the attempt, interruptions skip it
+        (`blocked_threads`), and the workflows that are queued to run go to another thread (`hand_over`).
         """
         if not self._turn.block():
             return  # An event has already arrived.
@@ -430,12 +434,13 @@ class WorkflowHost:
         step.report(outcome)
         if not has_turn:
             return  # Another thread is in the execution, and will see the report.
-        self._turn.begin()
+        self._turn.begin()  # Mark the events so far, including the report, as seen, because this thread handles them.
         is_sent = False
         try:
             is_sent = self.execution.send_outcome()
         finally:
-            self._continue(self._turn.give_back(must_wake=not is_sent))
+            wakeup = self._turn.give_back(must_wake=not is_sent)  # An event that has arrived since also needs a wakeup.
+            self._continue(wakeup)
 
     # --- The end of an attempt ---
 

@@ -72,6 +72,7 @@ class AsyncBarrier(AsyncResource):
             LeaseLostError: This party's session expired.
         """
         generation, participation = await self._arrive(to_seconds(timeout))
+        # `participation` has kept the session open during the wait, so that the cluster counted this party as alive.
         participation.session.detach(participation)
         return generation
 
@@ -118,11 +119,12 @@ class AsyncBarrier(AsyncResource):
         return self._party or f"{self._core.owner()} {self._backend.process_id()}-{self._suffix}"
 
     async def _arrive(self, timeout_s: float | None) -> tuple[GenerationInfo, SessionResource]:
-        """Arrive at the barrier and wait for the other parties. Return the completed round and a session resource.
+        """Arrive at the barrier and wait for the other parties.
 
-        The resource keeps the session open, because the cluster treats a party whose session has ended as dead. The
-        caller must detach it when the party no longer takes part. After an error, this method detaches it, and
-        withdraws the arrival in the background if the cluster may have counted it.
+        Return the completed generation, which is one use of the barrier, and a resource that keeps the session open.
+        The cluster treats a party whose session has ended as dead, so the caller must detach the resource only when the
+        party no longer takes part. After an error, this method detaches the resource itself, and withdraws the arrival
+        in the background if the cluster may have counted it.
         """
         party = self._party_name()
         ttl_s = self._spec.ttl_s

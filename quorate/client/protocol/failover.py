@@ -72,8 +72,9 @@ class _ProxyPageError(InvalidResponseError):
 def is_outage(error: QuorateError) -> bool:
     """Return whether a request failed because no peer with a quorum answered it.
 
-    A proxy that is restarting, or has lost its route to the peers, may answer with any status or with a web page. Only
-    a rejection of the request's credentials or size is permanent, because the client would send the same again.
+    An answer from a peer of another cluster counts as an outage. So does a proxy's error or web page, because a proxy
+    that is restarting or has lost its route to the peers may answer with any status. The exception is a proxy's
+    rejection of the request's credentials or size, which a retry would not change.
     """
     if isinstance(error, RequestRejectedError):
         if is_from_peer(error):
@@ -349,7 +350,7 @@ class Failover:
         )
 
     def _proxy_error(self, endpoint: str, response: ClientResponse) -> QuorateError:
-        """Return the error for a response below 500 that no peer has sent.
+        """Return the error for a response with a status below 500 that came from a proxy instead of a peer.
 
         A redirect or a web page does not show whether the proxy has forwarded a write, so its outcome is unknown.
         """

@@ -72,7 +72,7 @@ def _decode_either(
 
     Return None for a kind of line that a newer peer has added. Such a line has neither `key`, the identifying field of
     both types, nor "status", the HTTP status that every error has. Any other line that fits neither type is invalid,
-    and raises the first error.
+    and raises the error from decoding it as `usual`.
     """
     try:
         return endpoint.decode_as(line, usual)

@@ -36,7 +36,7 @@ class EventReader:
     def feed(self, chunk: bytes) -> list[Event]:
         """Parse the next chunk of the stream, and return the events that are now complete.
 
-        Raise `ValueError` if an event exceeds `MAX_EVENT_BYTES`.
+        Raise `ValueError` if the incomplete event that remains in the buffer exceeds `MAX_EVENT_BYTES`.
         """
         blocks = (self._buffer + chunk).replace(b"\r\n", b"\n").split(b"\n\n")  # A blank line ends each event.
         self._buffer = blocks.pop()  # The last block is incomplete, and waits for the next chunk.

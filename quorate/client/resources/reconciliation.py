@@ -139,10 +139,11 @@ class AsyncReconciliations(AsyncResource):
         return await collect(stream, limit)
 
     async def pending_upload(self) -> ReconciliationListInfo:
-        """Return how many task results a peer produced while cut off from the majority and has not uploaded yet.
+        """Return a peer's progress in uploading the task results that it produced while cut off from the majority.
 
-        See `pending_uploads` and `upload_error` in the result. They are for whichever peer responds, so use a client
-        with a single endpoint. This works without quorum.
+        The result is a page of at most one reconciliation. Its `pending_uploads` counts the task results that remain,
+        and its `upload_error` says why the cluster rejects them, if it does. Both describe whichever peer responds, so
+        use a client with a single endpoint. This works without quorum.
         """
         return await self._transport.call(reconciliation_api.LIST, query={"limit": 1, "consistency": "stale"})
 

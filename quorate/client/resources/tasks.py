@@ -76,7 +76,7 @@ class _BulkProgress:
         self._descendants += result.descendants
         if result.outcome == "refused":
             self._reasons[result.reason] += 1
-        # The report lists only `MAX_PROBLEMS` tasks, so it omits those that a concurrent action has already retried.
+        # A task that another request has already retried needs no attention, so it is not listed as a problem.
         is_problem = result.outcome != "done" and result.reason != "already_retried"
         if is_problem and len(self._problems) < MAX_PROBLEMS:
             self._problems.append(result)
@@ -113,7 +113,7 @@ class AsyncBulk(AsyncResource):
         accept: str | None = None,
         **filters: Unpack[BulkFilters],
     ) -> BulkPreviewInfo:
-        """Return the numbers that an action would give, without changing anything.
+        """Count the tasks that a bulk action would change or refuse, without changing anything.
 
         Args:
             action: "cancel", "retry", "ready", "priority" or "purge".
@@ -124,7 +124,7 @@ class AsyncBulk(AsyncResource):
         Returns:
             The number of tasks that would be changed or left, the reasons for the latter, and a sample.
         """
-        # This action requires a priority, although a preview does not apply it.
+        # The "priority" action requires a value. A preview does not apply it, so 0 serves as a placeholder.
         priority = 0 if action == "priority" else None
         body = build_bulk_request(action, filters, dry_run=True, priority=priority, from_=from_, accept=accept)
         # Counting may read the whole history. Declaring that as a large transfer makes the client wait for as long as

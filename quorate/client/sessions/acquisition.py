@@ -46,6 +46,7 @@ class Acquisition(SessionResource):
         self.spec = spec
         self.owner = owner
         self.slots = spec.slots(owner, self.key)
+        """The identifiers under which the cluster lists this request as a holder or waiter, one for each lock name."""
         self.held_until = float("inf")
         """The `Backend.lease_time` at which a turn in a token ring or a revoked lock ends, despite keepalives."""
         # Only a token ring has the option `hold`, the length of a turn. For any other kind, this is 0.
@@ -61,7 +62,7 @@ class Acquisition(SessionResource):
         self._sent_at = self._backend.lease_time()
         """When the latest poll was sent."""
         self._not_held_at = self._sent_at
-        """The latest time at which the lock is known not to have been granted yet."""
+        """The earliest time at which the lock can have been granted. A turn in a token ring is measured from it."""
         self._is_queued = False
         """Whether a peer has confirmed that the request is in the lock's wait queue."""
         self._withdraw = partial(withdraw, session, spec, owner, self.key)
@@ -107,19 +108,21 @@ class Acquisition(SessionResource):
         """Wait until the lock is acquired, or until `deadline` on the `Backend.lease_time` clock.
 
         Raises:
-            ConflictError: The deadline passed, or waiting would deadlock.
+            ConflictError: The deadline passed, waiting would deadlock, or an operator has revoked the lock.
             NotFoundError: The session has ended.
         """
         self.session.attach(self)
         self._deadline = deadline
         try:
+            # The batcher sends the request to the cluster, and reports the answer to `_wait_for_grant`.
             self.session.batcher.add(self)
             self.fences = await self._wait_for_grant()
             self.session.mark_held(self)
             # A turn in a token ring is limited. Its exact start is unknown, so assume the earliest possible time.
             if self._hold_s:
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
-            # The lease may have run out if this process was frozen after it got the lock.
+            # The lease may have run out if this process was frozen after it got the lock. If so, renew it, and keep
+            # trying through an outage until the deadline.
             await self.session.transport.outlast_outage(self.session.ensure_trusted, self.remaining_s)
             if self.awaits_release:  # An operator has revoked the lock since it was granted.
                 raise self._revoked_error()
@@ -129,8 +132,8 @@ class Acquisition(SessionResource):
 
     def _abandon(self, error: BaseException) -> None:
         """End the acquisition after an error, and withdraw its request if the cluster may still have it."""
-        # Only a definite refusal shows that the cluster has no record of the request. After any other error, an attempt
-        # may have reached a peer. A revoked lock (`awaits_release`) also stays in the cluster until it is released.
+        # Only a definite refusal shows that the cluster has no record of the request. After any other error, the
+        # request is in doubt. A revoked lock (`awaits_release`) also stays in the cluster until it is released.
         is_refused = isinstance(error, RequestRejectedError) and error.status in REFUSAL_STATUSES
         may_be_queued = self.awaits_release or not is_refused
         self.end()
@@ -139,7 +142,9 @@ class Acquisition(SessionResource):
             self.session.run_in_background(self._withdraw)
 
     async def _wait_for_grant(self) -> dict[str, int]:
-        """Return the fencing tokens once the batcher reports them, or raise the error that ends the wait.
+        """Return the fencing tokens once the request is granted, or raise the error that ends the wait.
+
+        The session's `AcquireBatcher` resends the request until it is granted or fails, and then sets `_outcome`.
 
         The cluster normally reports the caller's timeout itself. If that answer is more than `GRACE_S` late, and the
         request is known to be queued behind a holder, this method raises the `ConflictError` and withdraws the request.
@@ -194,7 +199,7 @@ class Acquisition(SessionResource):
             self._has_outcome.set()
 
     async def release(self) -> None:
-        """Release the lock, and set `was_lost` if it had already been lost, for example because its lease expired.
+        """Release the lock, and set `was_lost` unless the holder could still be certain of having it (`is_trusted`).
 
         If no peer is reachable, no error is raised. The client releases the lock once it has reconnected, or the
         cluster does so when the session expires. If the caller is interrupted, the release continues in the background,

@@ -164,7 +164,11 @@ class AcquireBatcher:
         return {key: waiter for key, waiter in batch.items() if not waiter.has_ended}
 
     def _build_request(self, waiters: Batch) -> ClientRequest:
-        """Build the long poll for a batch. It is short enough for the session's TTL and for every waiter."""
+        """Build the long poll for a batch. The peer may delay its response by `wait_s`.
+
+        After a further `peer_timeout_s`, the client tries the next peer. Both times are limited to a fraction of the
+        session's TTL, so that the client reaches a working peer by the time that a dead holder's lock expires.
+        """
         peer_timeout_s = min(PEER_TIMEOUT_S, self._ttl_s * POLL_TTL_FRACTION)
         wait_s = min(LONG_POLL_S, peer_timeout_s, *[waiter.poll_interval_s for waiter in waiters.values()])
         body = BatchAcquireRequest([waiter.build_request() for waiter in waiters.values()], wait_s)

@@ -53,7 +53,7 @@ class SessionResource:
         """Identifies the resource in its session. For a lock request, it is also the idempotency key."""
         self.session = session
         self.slots: Sequence[Slot] = ()
-        """The cluster's holder or waiter record for each requested lock. Empty if the resource is not a lock."""
+        """Identifies the cluster's ticket for each requested lock. Empty if the resource is not a lock."""
         self.fences: dict[str, int] = {}
         """Fencing tokens by lock name. Empty unless locks are held."""
 
@@ -88,7 +88,7 @@ class KeepaliveSession:
         """Whether the latest keepalive has not succeeded, so that `_renew` must read the session before the next."""
         self._namespace = namespace
         self.foreign_namespaces: set[str] = set()
-        """The namespaces for which the cluster has rejected this session, although the client's map allowed them."""
+        """The namespaces that have rejected this session because they belong to another shard."""
         self.trusted_until = float("-inf")
         """Lease deadline, on the `Backend.lease_time` clock."""
         self.has_ended = False
@@ -203,6 +203,7 @@ class KeepaliveSession:
         """
 
         async def run() -> None:
+            """Send the cleanup request, ignore a cluster error, and stop tracking this background task."""
             try:
                 with contextlib.suppress(QuorateError):
                     await operation()

@@ -67,6 +67,7 @@ class Backlog:
             False if no rejected submission has this ID.
         """
         relay = self._find_relay()
+        # The table of submissions is reached through the relay, so there is nothing to retry until a relay is set up.
         if relay is None or not _find_table(relay).retry(submission_id):
             return False
         relay.hurry(relay.find_runner())
@@ -81,7 +82,8 @@ class Backlog:
         Returns:
             False if no such submission has this ID, or if a relay is sending it.
         """
-        # This process's relay is needed only for its access to the table of submissions.
+        # The relay provides the table of submissions. It is None if this process does not submit transactionally, or
+        # has not set up its relay yet.
         relay = self._find_relay()
         return relay is not None and _find_table(relay).discard(submission_id)
 

@@ -67,7 +67,9 @@ class Round:
     def __init__(self, table: SubmissionTable, run: Run, claim: Claim, now_ms: Callable[[], int]) -> None:
         self._table = table
         self._run = run
+        """Runs a coroutine of the client, such as a request to the cluster, and blocks until it returns."""
         self._claim = claim
+        """The token and the period with which this round reserves its rows in the table."""
         self._now_ms = now_ms
         self.tasks: dict[str, str] = {}
         self.errors: dict[str, QuorateError] = {}
@@ -246,10 +248,10 @@ class Round:
         raise error
 
     def _find_earlier_delivery(self, outgoing: _Outgoing) -> str:
-        """Return the task ID of a row that is in doubt and too old to be sent again safely.
+        """Look up the ID of the task that a row has created, if the row is in doubt and too old to be sent again.
 
         If the cluster knows no task with the row's key, that task either never existed or has run and expired. Only an
-        operator can tell which, so this raises a final rejection.
+        operator can tell which, so this raises a final rejection. It always does so for a signal.
         """
         row, request = outgoing
         if not row.target:  # A row with a target is a signal, which cannot be looked up by its key.

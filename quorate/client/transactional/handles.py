@@ -123,7 +123,11 @@ class TransactionalHandle(CheckedHandle[T]):
         implicit: ImplicitTransactions | None = None,
         middleware: Sequence[Hook] | None = None,
     ) -> "TransactionalHandle[Any]":
-        """Write a task's row in the transaction, and return its handle."""
+        """Write a task request as a row in the transaction, and return a handle whose `id` is the submission ID.
+
+        A calling handler passes its worker's submit `middleware`, which replaces that of the process. The class
+        docstring describes `implicit`.
+        """
         row, key = relay.write_task(transaction, request, middleware=middleware)
         handle = cls(relay.find_runner(), row.id, find_converter(request), implicit)
         handle.key = key
@@ -202,6 +206,7 @@ class TransactionalHandle(CheckedHandle[T]):
         if self._id:
             return timeout_s
         polls = _Polls(self._runner, self.id, timeout_s)
+        # `_poll_row` returns True while the row is undelivered, and raises if the cluster has rejected it.
         while self._poll_row():
             run(partial(_sleep, polls.plan_pause_s()))
         self._look_up_id(run)
@@ -303,7 +308,10 @@ class TransactionalHandle(CheckedHandle[T]):
         return row
 
     def _find_row(self, with_body: bool) -> Row | None:
-        """Look for the task's row in the open transactions and the table of each relay, and remember that relay."""
+        """Return the row that submits this task, or None if no relay has it in an open transaction or in its table.
+
+        Once a relay is found to have the row, later calls search only that relay.
+        """
         for relay in list_relays() if self._relay is None else [self._relay]:
             table = relay.find_table(self._runner)
             row = relay.find_uncommitted(self.id) or table.find(self.id, with_body=with_body)

@@ -66,7 +66,7 @@ class Transaction(Protocol):
 
 
 class Commit:
-    """A row that has not been committed yet. Calling it reports the commit, and further calls do nothing."""
+    """A callback that tells the relay that the application has committed `row`. Only the first call has an effect."""
 
     def __init__(self, row: Row, on_commit: Callable[[bool], None], *, is_in_memory: bool) -> None:
         self.row = row
@@ -75,7 +75,7 @@ class Commit:
         self.is_done = False
         """Whether the commit has been reported. Until then, `Relay.find_uncommitted` returns the row."""
         self._on_commit = on_commit
-        """Called once, with the `is_early` argument of `__call__`."""
+        """Starts the delivery. Its argument is true if the commit was reported before it actually happened."""
 
     def __call__(self, *, is_early: bool = False) -> None:
         """`is_early` means that the framework has no event after the commit, so the row may not be visible yet."""
@@ -141,9 +141,8 @@ class Relay:
             submission_id = submission_id or create_id(runner, namespace_of(prepared))
             key = prepared["key"] = prepared.get("key") or submission_id
             row = build_task_row(submission_id, prepared, read_clock_ms(runner))
-            commit = self._insert(runner, transaction, row)
-        # In autocommit mode, this can start the delivery at once.
-        transaction.on_commit(commit)
+            start_delivery = self._insert(runner, transaction, row)
+        transaction.on_commit(start_delivery)  # In autocommit mode, the callback can run at once.
         return row, key
 
     def write_signal(
@@ -180,13 +179,14 @@ class Relay:
     # --- Delivering ---
 
     def start(self) -> None:
-        """Start the thread of this process unless it exists, so that it delivers the rows that others have left behind.
+        """Start this process's relay thread unless it exists, to deliver the rows that other processes have left.
 
         No thread starts in a test mode, or with a private table, whose rows the committing thread delivers.
         """
         if os.getpid() in self._threads or is_test_mode_active():
             return
         if self.find_table(self.find_runner()) is self._table:
+            # The table is the application's own, so its rows need the thread, which this call starts.
             self._find_thread()
 
     def stop(self) -> None:
@@ -284,7 +284,10 @@ class _RelayThread:
         self._failures = 0
         """The number of consecutive failures of the cluster or the database."""
         self._recheck_s = POLL_S
-        """The longest next pause. It is below `POLL_S` while the row of a reported commit may not be visible yet."""
+        """The upper limit of the pause before the next round.
+
+        A framework may report a commit before its row is visible. The limit then drops, and grows back to `POLL_S`.
+        """
         self._cleanup_at_ms = 0
         """When the thread next deletes the receipts whose retention has ended, on the `read_clock_ms` clock."""
 
@@ -426,9 +429,10 @@ class _RelayThread:
         self._is_available = True
 
     def _report(self, error: Exception) -> None:
-        """Count a failure, and log it unless the previous round has failed too.
+        """Count a failed round, and log its error unless the previous round has failed too.
 
-        The cause may be the cluster or the database, so the next round checks the former and reconnects to the latter.
+        The cause may be the cluster or the database. This therefore marks the cluster as unavailable and closes the
+        database connection, so that the next round checks the cluster and reconnects to the database.
         """
         if not self._failures:
             logger.warning(

@@ -55,8 +55,8 @@ async def send_tasks(core: ClientCore, requests: Sequence[Mapping[str, Any]]) ->
         if isinstance(answer, AcceptedLineInfo):
             outcomes[index] = answer.id
         elif answer.status not in UNKNOWN_STATUSES:
-            outcomes[index] = line_error(answer, None)
-    return Answers(outcomes, response.follows_unanswered)
+            outcomes[index] = line_error(answer, position=None)
+    return Answers(outcomes, is_in_doubt=response.follows_unanswered)
 
 
 async def send_signal(core: ClientCore, task: str, signal: Mapping[str, Any]) -> None:

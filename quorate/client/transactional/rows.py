@@ -92,8 +92,9 @@ def build_task_row(submission_id: str, request: Mapping[str, Any], now_ms: int) 
 def build_signal_row(
     submission_id: str, target: str, handler: str, stream: str, request: Mapping[str, Any], now_ms: int
 ) -> Row:
-    """Return the row of a signal. `request` has its `name`, `value` and `key`, and `Row` describes the rest.
+    """Return the row of a signal. `request` has its `name`, `value` and `key`.
 
+    `target` is the ID or address of the receiving workflow, and `handler` is the handler that it must have, or "".
     Without a `stream`, the signal stays in order with the others for `target`. Raise `NotFoundError` if `target` cannot
     name a task.
     """

@@ -205,8 +205,9 @@ class SubmissionTable:
     def _select_due(self, now_ms: int, limit: int, *, skips_failing: bool = False) -> Sequence[Sequence[Any]]:
         """Return the ID, size and number of attempts of the oldest due rows.
 
-        With `skips_failing`, omit the rows that have failed more than once. A row is also omitted if an earlier row of
-        its stream is, because it would overtake that row. In the SQL, `t` is the row and `e` the earlier one.
+        With `skips_failing`, omit the rows that have failed more than once. A row that belongs to a stream must not
+        overtake others, so it is omitted if an earlier row of its stream is omitted, or if another round is sending an
+        earlier row of any stream. In the SQL, `t` is the row and `e` an earlier row of its stream.
         """
 
         def is_ready(row: str) -> str:
@@ -248,7 +249,7 @@ class SubmissionTable:
         """Return the SQL condition under which the row `t` may be sent without overtaking an earlier row.
 
         A row without a stream always may. Any other row must meet two conditions. First, its stream has no earlier
-        pending row `e` that is left out of this round, for which the caller supplies the SQL condition `is_held_back`.
+        pending row `e` that is left out of this round. `is_held_back` is the SQL condition under which `e` is left out.
         Second, no other round is sending an earlier row of any stream. This is needed because one workflow can have
         several streams, for example if one signal names it by its ID and another by its unique key.
 
@@ -300,7 +301,8 @@ class SubmissionTable:
             "attempts = attempts + 1 WHERE id IN (:ids) AND claim = :token"
         )
         state = "rejected" if retry_at_ms is None else "pending"
-        # `_UNCLAIM` marks a row as never sent if its `sent_ms` equals `unsent_ms`.
+        # A claim sets a row's `sent_ms` to the time of the claim, unless the row already has one. `_UNCLAIM` marks the
+        # row as never sent again, by resetting `sent_ms` to 0, if `sent_ms` equals `unsent_ms`.
         if is_in_doubt:
             unsent_ms = 0  # The cluster may have accepted the rows. No claimed row has this value, so none is marked.
         else:

@@ -30,7 +30,7 @@ class AsyncioBackend(Backend):
     def __init__(self, settings: ConnectionSettings) -> None:
         self._tls = ClientTls(settings, self.notify)
         self._pools: dict[tuple[int, str, str], AsyncPool] = {}
-        """The connection pools, keyed by their maximum number of connections (0 means unlimited), shard and socket."""
+        """The connection pools, keyed by connection limit (0 means unlimited), shard and Unix socket path (or "")."""
         self._streams: set[AsyncStream] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None

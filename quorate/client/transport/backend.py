@@ -130,7 +130,7 @@ class Backend(ABC):
         """Call a function when a task ends, if the application can cancel the tasks of this backend."""
 
     async def wait(self, signal: Signal, timeout_s: float | None) -> bool:
-        """Wait for a signal, and return False if it was not set in time."""
+        """Wait until `signal`, an object like `asyncio.Event`, is set. Return False if the timeout expires first."""
         with suppress(TimeoutError):
             async with self.timeout(timeout_s):
                 await signal.wait()

@@ -97,7 +97,8 @@ def start_thread(function: Callable[[], None]) -> None:
     token = object()
 
     def run() -> None:
-        # If gevent patches the process later, this native thread keeps the primitives with which it was started.
+        """Call `function` in the new native thread, and then remove the thread from `_native_threads`."""
+        # `_unpatched` is thread-local. It lets this thread create native threads and locks even after gevent's patch.
         _unpatched.start = start
         _unpatched.lock_class = lock_class
         try:
@@ -231,7 +232,7 @@ class BlockingBackend(Backend):
         """Create the state that a forked child must not share with its parent."""
         # The lock is reentrant because a signal handler or a finalizer may use the client at any point.
         self._lock = threading.RLock()
-        self._current = self._idle
+        self._current = self._idle  # This placeholder task means that no coroutine is running.
         self._request_slots = defaultdict[str, _Semaphore](lambda: _Semaphore(self, MAX_CONNECTIONS))
         """For each shard, the semaphore that limits its concurrent requests other than long polls."""
         self._background: dict[_Task, threading.Lock] = {}
@@ -245,6 +246,7 @@ class BlockingBackend(Backend):
         self._pools: dict[str, HTTPConnectionPool] = {}
         """The connection pool of each endpoint. urllib3 closes a pool when it is no longer referenced."""
         self._pools_expire_at = 0.0
+        """The time from which the next request discards the pools, and with them their idle connections."""
         self._socket_class = socket.socket
         """The value of `socket.socket` when the pools were last discarded. It differs once gevent has patched it."""
 
@@ -266,10 +268,15 @@ class BlockingBackend(Backend):
     def _drive(self, coroutine: Coroutine[Any, Any, T], task: _Task) -> T:
         """Run a coroutine to its end, by alternately resuming it and performing the wait that it asks for.
 
-        An exception from a wait, such as `KeyboardInterrupt`, is thrown into the coroutine so that it can clean up.
+        Whenever the coroutine pauses or ends, it releases the backend's lock. `_run_deferred` then starts the threads
+        and calls the callbacks that the coroutine has requested.
 
-        The `except` clause also sees the end of the coroutine, because `_resume` then raises `StopIteration` with the
+        An exception from a wait, such as `KeyboardInterrupt`, is thrown into the coroutine so that it can clean up.
+        The same `except` clause sees the end of the coroutine, because `_resume` then raises `StopIteration` with the
         return value, or the exception with which the coroutine has failed.
+
+        A `TimeoutError` that the application raises during a wait, for example in a signal handler, arrives wrapped in
+        `_Interrupted`, so that the coroutine does not mistake it for an unresponsive peer and try again.
         """
         value: object = None
         error: BaseException | None = None
@@ -317,12 +324,12 @@ class BlockingBackend(Backend):
                 self._current = outer
 
     def _run_deferred(self, task: _Task) -> None:
-        """Start the threads that `spawn` has registered, and call the callbacks that the task has passed to `notify`.
+        """Start a thread for each new background task, and call the callbacks that `task` has passed to `notify`.
 
-        Both are deferred until the coroutine has paused and released the backend's lock. If no thread can be started, a
-        task from `spawn_optional` is dropped. For any other task, the `RuntimeError` is raised.
+        Both are deferred until the coroutine of `task` has paused and released the backend's lock. If a thread cannot
+        be started, a background task from `spawn_optional` is dropped, and one from `spawn` raises `RuntimeError` here.
         """
-        # A task stays listed until its thread exists, so the next operation starts it if this one is interrupted.
+        # A background task stays listed until its thread exists, so that a later call starts it after an interruption.
         for unstarted, function in list(self._unstarted.items()):
             try:
                 start_thread(function)
@@ -398,7 +405,7 @@ class BlockingBackend(Backend):
         return pool
 
     async def connect(self, endpoint: str) -> ByteStream:
-        """Open a connection for a channel. It is registered first, so that `close` can interrupt the attempt."""
+        """Open a connection for a channel. Its stream joins `_streams` first, so that `close` can interrupt this."""
         self._expire_pools()  # This also brings `_tls` up to date.
         socket_stream = self._create_stream()
         stream = _Stream(self, socket_stream)
@@ -445,7 +452,8 @@ class BlockingBackend(Backend):
         monkey = sys.modules.get("gevent.monkey")
         if monkey and monkey.is_module_patched("socket") and not monkey.is_module_patched("threading"):
             return False  # Waiting for a native thread would block all other greenlets.
-        # A background task may need a lock that is held by the code which a signal handler has interrupted.
+        # The caller may be a signal handler or a finalizer that has interrupted another coroutine (`is_nested`) or
+        # urllib3 (`_is_reentered`). The interrupted code may hold a lock that the background task needs.
         return not (self._current.is_nested or self._is_reentered())
 
     def _is_reentered(self) -> bool:

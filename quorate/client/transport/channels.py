@@ -108,7 +108,8 @@ class ChannelPool:
     ) -> ClientResponse | None:
         """Send a request once and return its response. Return None if it was not sent and must use HTTP.
 
-        The caller enforces `timeout_s`, which is the time that it allows for this attempt.
+        The caller enforces `timeout_s`. This method uses it only to limit the time for opening a channel, after it has
+        subtracted `request.wait_s`, for which the peer may hold the request.
 
         Raises:
             OSError: The request may have been sent, but no response arrived.
@@ -249,7 +250,7 @@ class ChannelPool:
         """
         for state in list(self._endpoints.values()):
             for channel in list(filter(self._has_expired, state.idle)):
-                if state.take(channel):
+                if state.take(channel):  # This removes it from `idle`, unless an OS signal handler has just done so.
                     channel.close()
 
     def _on_failure(self, state: _EndpointState, *, is_new: bool) -> None:

@@ -63,7 +63,7 @@ class DeadlockGuard:
             self._task_of_other_cluster = task
             return False
         except RequestRejectedError as error:
-            if error.status != HTTPStatus.FORBIDDEN:  # Without permission to read it, assume that it exists.
+            if error.status != HTTPStatus.FORBIDDEN:  # If the client may not read the task, assume that it exists.
                 raise
         return True
 

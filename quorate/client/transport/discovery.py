@@ -180,7 +180,7 @@ class EndpointDiscovery:
 
 
 class ShardDiscovery(EndpointDiscovery):
-    """Finds the peers of one shard that the client can reach, among its endpoints and the addresses in the map.
+    """Finds the peers of one shard that the client can reach, among its endpoints and those in the shard map.
 
     Attributes:
         pool: The endpoints for the shard's requests. The configured endpoints in other shards can forward them.
@@ -227,14 +227,15 @@ class ShardDiscovery(EndpointDiscovery):
     async def _refresh(self) -> bool:
         """Find the peers of the shard that the client can reach, and store their addresses in `pool.direct`.
 
-        This probes every known address that may belong to the shard. The first peer that is ready and is not behind a
-        proxy supplies the member list, whose addresses are verified too. If no peer responds, `pool.direct` becomes
-        empty, so that requests go through the peers of other shards.
+        This probes up to `MAX_PROBES` addresses from the shard map and the pool, except those of other shards. A peer
+        responds with its view of the shard's members. The first peer that is ready and is not behind a proxy supplies
+        the member list, whose addresses are verified too. If no peer responds, `pool.direct` becomes empty, so that
+        requests go through the peers of other shards.
 
         Return whether there was such a member list and all its addresses were verified.
         """
-        known = dict.fromkeys([*self._ids_in_map, *self.pool.endpoints])
-        urls = [url for url in known if url not in self._other_shard_urls]
+        known_urls = dict.fromkeys([*self._ids_in_map, *self.pool.endpoints])  # `_ids_in_map` is keyed by URL.
+        urls = [url for url in known_urls if url not in self._other_shard_urls]
         views = await self._backend.gather([partial(self._probe, url) for url in urls[:MAX_PROBES]])
         responding = {url: view for url, view in zip(urls, views, strict=False) if view is not None}
         members: list[str] = []  # A member whose address could not be verified is "".
@@ -267,7 +268,10 @@ class ShardDiscovery(EndpointDiscovery):
         return view
 
     def _accepts(self, endpoint: str, response: ClientResponse) -> bool:
-        """Accept only a member list from this shard, and remember the configured endpoints of other shards."""
+        """Return whether `response` is a member list from a peer of this shard.
+
+        A configured endpoint that answers for another shard is added to `_other_shard_urls`, which the probes skip.
+        """
         if response.status != 200:
             return False
         is_same_shard = response.headers.get(SHARD_HEADER) == self._shard

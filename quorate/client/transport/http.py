@@ -140,8 +140,9 @@ class HttpTransport:
     async def outlast_outage(self, operation: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
         """Call an idempotent operation, and repeat it while it fails because the cluster is unavailable.
 
-        Any other error is raised at once, and that of the outage once `timeout_s` has passed. The timeout does not
-        interrupt a call in progress.
+        Any other error is raised at once. The error of an outage is raised once `timeout_s` has passed, which does not
+        interrupt a call in progress. `tolerate_outage` pauses between the calls, but raises the error if the client is
+        closed or has never reached the cluster.
         """
         deadline = self.backend.now() + (math.inf if timeout_s is None else timeout_s)
         while True:
@@ -157,7 +158,8 @@ class HttpTransport:
     ) -> AsyncGenerator[T, None]:
         """Iterate over the `items` of every page of a list endpoint. No connection is held between pages.
 
-        If a page names an unreachable shard that no earlier page has named, issue an `IncompleteListWarning`.
+        `parameter` replaces the placeholder in the endpoint's path. If a page names an unreachable shard that no
+        earlier page has named, issue an `IncompleteListWarning`.
         """
         shard = ""
         cursor: str | None = None
@@ -369,8 +371,8 @@ class HttpTransport:
     ) -> ClientResponse:
         """Send `probe` and then `request` to one peer. If the probe fails, return the probe's response instead.
 
-        The probe shows that the client can receive responses, so that one which can only send does not keep renewing
-        its lease. It takes the request's headers and shard, so that it is routed in the same way.
+        If the network loses only the responses, a client's keepalives would renew its lease without its knowledge. The
+        probe prevents that. It takes the request's headers and shard, so that both are routed in the same way.
         """
         probe = probe._replace(headers=request.headers, shard=request.shard)
         response = await self._send_to(endpoint, probe, timeout_s)
@@ -444,6 +446,7 @@ def _is_small_task_call(request: ClientRequest) -> bool:
         is_task_call = request.path.startswith(SUBMIT.path)
     else:
         is_task_call = request.path == SUBMIT.path
+    # `transfer_bytes` is the size of the large values that the peer must receive, send or check before it responds.
     return is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
 
 

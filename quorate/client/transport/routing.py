@@ -147,7 +147,8 @@ class ShardRouter:
     def on_failure(self, shard: str, endpoint: str) -> None:
         """Refresh the addresses of the peers of `shard`, or of an unsharded cluster, after a request has failed.
 
-        If the failed `endpoint` belongs to the shard (it is in `direct`), it also moves to the end of `self.pool`.
+        Each shard has an endpoint pool, whose `direct` lists the shard's own peers. If the failed `endpoint` is one of
+        them, it also moves to the end of `self.pool`, which serves the requests without a shard.
         """
         if not self.is_sharded:
             self._discovery.request_refresh()
@@ -159,16 +160,17 @@ class ShardRouter:
     async def skip_silent_peers(self, pool: EndpointPool, silent: str, timeout_s: float) -> bool:
         """After the endpoint `silent` has timed out, find one that responds, and move it to the front of the pool.
 
-        The peers of a shard are usually at one site. If that site is unreachable, trying its endpoints one after
-        another would cost a timeout for each, so this method contacts all other endpoints concurrently. It waits up to
-        `timeout_s` for the first response.
+        In a sharded cluster, any peer can forward a request, and the peers of one shard are usually at one site. If the
+        site of `silent` is unreachable, trying its endpoints in turn would cost a timeout for each. This method instead
+        probes up to `MAX_PROBES` other endpoints concurrently, and waits up to `timeout_s` for the first success.
 
-        Return False if a search was not worthwhile, and otherwise True, even if no endpoint has responded.
+        Return False if the search was skipped, and otherwise True, even if no endpoint has responded.
         """
         others = [endpoint for endpoint in pool.order if endpoint != silent][:MAX_PROBES]
         if self.is_sharded is False:
             return False
-        if silent in pool.direct:  # It is a peer of the request's own shard, whose other peers are tried next anyway.
+        # If `silent` belongs to the request's own shard, that shard's other peers are tried next without a search.
+        if silent in pool.direct:
             return False
         # A search saves time only among two or more endpoints. Until a peer has responded, `is_sharded` is None, and
         # the minimum is higher, because `silent` and just two others are most likely an unsharded cluster.
@@ -185,17 +187,17 @@ class ShardRouter:
         return True
 
     async def _probe(self, pool: EndpointPool, endpoint: str, search: _Search) -> None:
-        """Contact one endpoint for `skip_silent_peers`, and move it to the front if it is the first to respond.
+        """Test an endpoint by requesting the shard map, and move it to the front of `pool` if it succeeds first.
 
-        The search has ended once `search.awaited` is empty. The first success clears that set, so later ones change
-        nothing, and a failure removes only its own endpoint.
+        `skip_silent_peers` probes several endpoints at once, and its search ends when `search.awaited` is empty. The
+        first success clears that set, so later ones change nothing. A failure removes only its own endpoint.
         """
         with contextlib.suppress(QuorateError, OSError):
             response = await self._send(endpoint, MAP, CONNECT_S)
             if response.is_success and search.awaited:
                 search.awaited.clear()
                 pool.mark_healthy(endpoint)
-                self.on_response(MAP, "", endpoint, response)
+                self.on_response(MAP, shard="", endpoint=endpoint, response=response)
         search.awaited.discard(endpoint)
         if not search.awaited:
             search.finished.set()
@@ -236,7 +238,7 @@ class ShardRouter:
             await outdated.close()
 
     def _discover(self, shard: str) -> ShardDiscovery:
-        """Return the discovery of a shard's peers. It starts when the client first uses the shard."""
+        """Return the discovery of a shard's peers. On first use, create it and give it the current shard map."""
         if shard not in self._shards:
             self._shards[shard] = ShardDiscovery(self._discovery, shard, self._share_members)
             self._shards[shard].update(self._info, is_proxied=self._is_proxied)

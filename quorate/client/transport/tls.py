@@ -27,6 +27,7 @@ class ClientTls(WatchedValue[ssl.SSLContext | None]):
         # Make the paths absolute, because the application may change its working directory. Unset paths stay unset.
         ca, cert, key = (name and str(Path(name).absolute()) for name in (settings.ca, settings.cert, settings.key))
         self.settings = replace(settings, ca=ca, cert=cert, key=key)
+        # The base class watches these files, and calls `ssl_context` again when they change.
         super().__init__([Path(name) for name in (ca, cert, key) if name], self.settings.ssl_context, time.monotonic)
 
     def _report_reload(self) -> None:

@@ -33,6 +33,7 @@ async def watch_transfer(
     interval_s = min(PROBE_INTERVAL_S, timeout_s / 4)
 
     async def run() -> None:
+        """Run the transfer, store its response or error for `watch_transfer`, and wake that function."""
         try:
             results.append(await transfer())
         except Exception as error:  # noqa: BLE001 - the caller raises it

@@ -1,8 +1,9 @@
 """Wait for many tasks to finish, using only a few long-poll HTTP requests.
 
-Waits that begin at about the same time share one request, called a *stream*. Once `MAX_STREAMS` are open, the one with
-the fewest tasks is merged into the next new request, unless that would exceed `MAX_IDS` tasks. If a peer fails, its
-requests are repeated on another peer. A task whose result a peer has pushed needs no request.
+Waits that begin at about the same time share one *stream*, a background task that repeats a long poll. Once
+`MAX_STREAMS` are open, the one with the fewest tasks is merged into the next new stream, unless that would exceed
+`MAX_IDS` tasks. If a peer fails, its requests are repeated on another peer. A task whose result a peer has pushed needs
+no request.
 """
 
 from collections.abc import Iterable
@@ -86,9 +87,9 @@ class TaskWaiter:
     async def _run(self) -> None:
         """Run one stream: take the pending task IDs, and poll until each task has finished or is no longer awaited.
 
-        A stream is a background task that repeats one long poll for its IDs. `_flush` has stored this one in
-        `_next_stream`. If more than `MAX_IDS` tasks are pending, another stream takes the rest. An error that ends the
-        poll is passed to the listeners of all its remaining tasks.
+        `_flush` starts this coroutine as a background task, and stores that task in `_next_stream`. If more than
+        `MAX_IDS` IDs are pending, this stream calls `_flush` to start another for the rest. An error that ends the poll
+        is passed to the listeners of all the remaining IDs.
         """
         stream = self._next_stream
         self._next_stream = None
@@ -123,7 +124,10 @@ class TaskWaiter:
         return merged
 
     async def _take_pushed(self, ids: dict[str, None]) -> None:
-        """Notify the listeners of the tasks whose results a peer has pushed, and remove those tasks from `ids`."""
+        """Notify the listeners of the tasks whose results a peer has pushed, and remove those tasks from `ids`.
+
+        A pushed result is not linearizable, so it is used only if every listener of the task accepts that.
+        """
         may_wait = len(ids) == 1  # Waiting for one of several tasks would delay the others.
         for task in list(ids):
             if not self._accepts_pushed(task):
