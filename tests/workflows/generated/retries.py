@@ -102,7 +102,9 @@ def _can_change_path(node: Any) -> bool:
         case s.Timeout() | s.FirstOf() | s.Send() | s.Raise() | s.Call(how="start") | s.Call(behaviour="declined"):
             return True
         case s.Try():
-            return node.catches in ("except Exception", "except* ServiceError")
+            # A restart in a `finally` block discards the error, as a `return` would.
+            restarts = any(isinstance(each, s.Restart) for each in s.walk(node.cleanup))
+            return restarts or node.catches in ("except Exception", "except* ServiceError")
         case s.Parallel():
             return node.how not in ("gather", "group")
         case s.Background():
