@@ -16,7 +16,7 @@ from functools import lru_cache, partial
 from math import inf
 
 from quorate.consensus.execution.plugins import TaskAnnotator
-from quorate.consensus.fsm.records.schedules import Address, ScheduleRecord
+from quorate.consensus.fsm.records.schedules import ScheduleKey, ScheduleRecord
 from quorate.consensus.leader.leader import Leader
 from quorate.consensus.protocol.commands import Done, ExpireDeclarations, FireSchedule, Outcome, Refused
 from quorate.consensus.replica.proposer import ignore
@@ -49,9 +49,9 @@ class CronScheduler:
         self._replica = replica
         self._leader = leader
         self._annotator = annotator
-        self._in_flight: set[Address] = set()
+        self._in_flight: set[ScheduleKey] = set()
         """The schedules that have an unanswered proposal."""
-        self._backoffs: dict[Address, tuple[float, float]] = {}
+        self._backoffs: dict[ScheduleKey, tuple[float, float]] = {}
         """For each schedule whose last proposal was rejected, the time of the next retry and the current delay."""
         self._offline_since: dict[tuple[int, str], float] = {}
         """When this leader first saw each peer offline that has expirable declarations, by Raft term and peer ID."""
@@ -108,7 +108,7 @@ class CronScheduler:
             return self._retry_stalled_at
         return min(self._retry_stalled_at, max(self._now + max(0, wait_ms) / 1000, self._poll_at))
 
-    def _back_off(self, address: Address) -> None:
+    def _back_off(self, address: ScheduleKey) -> None:
         _, last_s = self._backoffs.get(address, (0.0, INITIAL_BACKOFF_S / 2))
         backoff_s = min(2 * last_s, MAX_BACKOFF_S)
         self._backoffs[address] = (self._now + backoff_s, backoff_s)
@@ -148,7 +148,7 @@ class CronScheduler:
                 continue
             self._in_flight.add(address)
 
-            def on_outcome(outcome: Outcome, _index: int, address: Address = address) -> None:
+            def on_outcome(outcome: Outcome, _index: int, address: ScheduleKey = address) -> None:
                 self._in_flight.discard(address)
                 if not isinstance(outcome, Done):
                     self._poll_at = self._now + POLL_S

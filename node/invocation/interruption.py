@@ -125,8 +125,12 @@ def timeout_error(attempt: Attempt, stack: str) -> TaskError:
 
 
 @contextlib.contextmanager
-def _without_collection() -> Iterator[None]:
-    """Pause the garbage collector, which runs arbitrary code and can deadlock `sys._current_frames` in Python 3.11."""
+def _gc_disabled() -> Iterator[None]:
+    """Disable the garbage collector, to prevent a deadlock in `sys._current_frames` in Python 3.11.
+
+    That function holds the interpreter's lock on its list of threads while it allocates. A collection at that point
+    runs arbitrary finalizers, which may need the same lock or yield the GIL to a thread that does.
+    """
     # The collector is global, so the lock keeps one thread from enabling it while another is still in this block.
     with _frames_lock:
         was_enabled = gc.isenabled()
@@ -141,7 +145,7 @@ def _without_collection() -> Iterator[None]:
 def _list_top_frames() -> dict[int, FrameType]:
     """Return the innermost frame of each other thread. The caller's own would keep them all in a reference cycle."""
     own = _list_top_frames.__code__
-    with _without_collection():
+    with _gc_disabled():
         return {thread: frame for thread, frame in sys._current_frames().items() if frame.f_code is not own}
 
 
@@ -172,8 +176,8 @@ def find_child_frames(context: Context, loop_thread: int | None) -> list[FrameTy
 
     Leading forwarders are omitted. The list is empty unless the attempt or step of `context` has started that task.
     """
-    with _without_collection():
-        top = sys._current_frames().get(loop_thread or 0)
+    with _gc_disabled():
+        top = sys._current_frames().get(loop_thread or 0)  # No thread has the ID 0, so None finds no frame.
     owner, frames = _find_stack(top, in_child_task=True)
     return list(dropwhile(_is_forwarder, frames)) if owner is context else []
 
@@ -193,8 +197,8 @@ def find_threads(context: Context, greenlet: Any = None, ignored: Container[int]
 
 def find_loop_owner(loop_thread: int | None) -> Context | None:
     """Return the attempt or step whose code the event loop is running."""
-    with _without_collection():
-        top = sys._current_frames().get(loop_thread or 0)
+    with _gc_disabled():
+        top = sys._current_frames().get(loop_thread or 0)  # No thread has the ID 0, so None finds no frame.
     return _find_stack(top)[0] or _find_stack(top, in_child_task=True)[0]
 
 
@@ -268,7 +272,7 @@ class Interruption:
         self._greenlet = greenlet
         self._interrupted_children: set[FrameType] = set()
 
-    def try_from_outside(self, *, signals_main_thread: bool, ignored: Container[int] = ()) -> None:
+    def try_interrupt(self, *, signals_main_thread: bool, ignored: Container[int] = ()) -> None:
         """Try to interrupt the handler from another thread. The caller repeats this until `is_interrupted` is set.
 
         A try does nothing while the handler is in protected code. `signals_main_thread` says that the process handles
@@ -342,7 +346,7 @@ class Interruption:
         """Raise `Interrupted` when the calling thread returns from Quorate's code to the handler.
 
         This covers a handler that releases the GIL only inside Quorate's code, for example in a loop of requests to the
-        peer. Another thread (`try_from_outside`) can examine it only at those times, and always finds protected code.
+        peer. Another thread (`try_interrupt`) can examine it only at those times, and always finds protected code.
 
         This method installs a profile function in the thread. It therefore does nothing under a profiler, or under
         gevent, whose greenlets share a thread. It also does nothing if the handler has already been interrupted.
@@ -366,7 +370,7 @@ class Interruption:
         sys.setprofile(None)
         # After `__enter__`, the exception would skip the matching `__exit__`. After `__del__`, Python would ignore it.
         if frame.f_code.co_name in ("__enter__", "__aenter__", "__del__"):
-            return  # The interruption is left to a later `raise_on_return` or `try_from_outside`.
+            return  # The interruption is left to a later `raise_on_return` or `try_interrupt`.
         self.raise_in(frame.f_back)  # This does nothing if the thread has left the handler.
 
 
@@ -397,5 +401,5 @@ def _raise_if_still_in(thread: int, frame: FrameType) -> bool:
     innermost = map(operator.methodcaller("get", thread), map(operator.call, [sys._current_frames]))
     target = compress([ctypes.c_ulong(thread)], map(operator.is_, innermost, [frame]))
     calls = map(ctypes.pythonapi.PyThreadState_SetAsyncExc, target, [ctypes.py_object(Interrupted)])
-    with _without_collection():
+    with _gc_disabled():
         return any(calls)

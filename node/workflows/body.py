@@ -598,7 +598,8 @@ class Body:
         self.check_active()
         self.check_awaited()  # This raises `TypeError` if the body has discarded an earlier call without `await`.
         # If the body is handling an exception that later fails the workflow, a manual retry must be able to tell that
-        # the timer was only a reaction to that exception.
+        # the timer was only a reaction to that exception. The note in the exception tells it that. The result is
+        # discarded, because a retry counts every timer after the error as a reaction, without `Call.handles_error`.
         self._note_handled_error()
         timer = self.replay.calls.start_timer(due_ms, find_source_line())
         for saga in SAGAS.get():
@@ -1119,9 +1120,10 @@ class Body:
         The caller waits for each yielded trigger: first for the end of the branches, and then for that of each call.
         """
         if self.loop is not None:
-            # `end` cancels the branches and their calls later, once the loop is idle. The generator is lazy, so that it
-            # includes the calls that are requested until then.
-            yield self.loop.branches.end(saga.started, (each for each in saga.started if isinstance(each, Call)))
+            # `end` needs the branches in order to stop them, and the calls because a call may be running although no
+            # branch awaits it. It acts later, so the generator is lazy and includes the calls requested until then.
+            calls_to_cancel = (each for each in saga.started if isinstance(each, Call))
+            yield self.loop.branches.end(scope=saga.started, calls=calls_to_cancel)
         # Cancel the calls that are still running. In an async body, these are the ones that `end` has left alone, such
         # as those of a cleanup. A synchronous body has no branches, so none of its calls has been cancelled yet.
         calls = [each for each in saga.started if isinstance(each, Call)]

@@ -39,8 +39,8 @@ class Branch(asyncio.Task[Any]):
     2. `stop` sets `is_stopped` and cancels the branch's wait.
     3. The `CancelledError` travels up the branch's stack. If the function has returned, `spare` keeps the child that
        the branch was awaiting from being cancelled.
-    4. The branch waits again or starts something, which calls `observe`. That ends stage 3, and goes back to stage 1 if
-       asyncio has dropped the error before the application's code received it.
+    4. The branch waits again or starts something, which calls `update_state`. That ends stage 3, and goes back to
+       stage 1 if asyncio has dropped the error before the application's code received it.
 
     The application may still cancel a stopped branch. `cancel_spared` then cancels the spared children after all.
     """
@@ -77,13 +77,13 @@ class Branch(asyncio.Task[Any]):
         self._handled_cancellations = 0
         """The value of `cancelling()` when the last cleanup was over. A higher value means that a new one has begun."""
         self._is_just_stopped = False
-        """True from `stop` until the next `observe`. A wait that is cancelled meanwhile is cancelled by the stop."""
+        """True from `stop` until the next `update_state`. A wait cancelled meanwhile is cancelled by the stop."""
         self._cancel_error: BaseException | None = None
         """The latest `CancelledError` of any origin that has interrupted a wait, until its cleanup is over."""
         self._stop_error: BaseException | None = None
-        """The `CancelledError` of a stop, until `observe` finds that the code has received it or asyncio dropped it."""
+        """The `CancelledError` of a stop, until `update_state` finds that the code got it or asyncio dropped it."""
         self._spares_children = False
-        """Whether the stop leaves the awaited children running. Like `_is_just_stopped`, it ends at `observe`."""
+        """Whether the stop leaves the awaited children running. Like `_is_just_stopped`, `update_state` resets it."""
         self._spared_children: list[Call] = []
         """The children that the stop has left running. They are kept for `cancel_spared`."""
         self._passed_stop_to: list[Branch] = []
@@ -97,14 +97,14 @@ class Branch(asyncio.Task[Any]):
         return self.number
 
     def __await__(self) -> Generator[Any, None, Any]:
-        self._branches.observe()
+        self._branches.update_state()
         return super().__await__()
 
     @property
     def is_cleaning_up(self) -> bool:
         return self.is_stopped or self.cancelling() > self._handled_cancellations
 
-    def observe(self) -> None:
+    def update_state(self) -> None:
         """Update the cancellation state of the running branch, which is about to wait or to start something.
 
         asyncio does not report that a task has caught a cancellation and gone on. The only evidence is whether the
@@ -126,11 +126,13 @@ class Branch(asyncio.Task[Any]):
 
     def add(self, started: "Branch | Call") -> None:
         """Note a branch or call that this branch has started. No ending cancels one that a cleanup has started."""
-        is_cleanup = self.is_cleaning_up or self._is_part_of_cleanup
-        if is_cleanup:
+        # `is_cleaning_up` covers only this branch's own cancellation. The new work also belongs to a cleanup if the
+        # cleanup of another branch has started this one.
+        belongs_to_cleanup = self.is_cleaning_up or self._is_part_of_cleanup
+        if belongs_to_cleanup:
             self.cleanup.append(started)
         if isinstance(started, Branch):
-            started._is_part_of_cleanup = is_cleanup
+            started._is_part_of_cleanup = belongs_to_cleanup
             # The new branch inherits a due stop, so that it cannot start work that its creator may no longer start.
             # A branch that was created for a cleanup must run, and does not inherit it.
             started.is_stop_due = self.is_stop_due and not self.is_cleaning_up
@@ -152,7 +154,7 @@ class Branch(asyncio.Task[Any]):
         """Find out what has become of the `CancelledError` of a stop, and make the stop due again if it was lost.
 
         There are three cases. If the application's code has caught the error, the stop has arrived. If asyncio has
-        caught it and may still raise it, the next `observe` checks again. Otherwise, asyncio has dropped it, as a
+        caught it and may still raise it, `update_state` checks again later. Otherwise, asyncio has dropped it, as a
         `TaskGroup` does if one of its tasks has failed, and the branch would run on as if it had never been stopped.
         """
         assert error.__traceback__ is not None
@@ -275,7 +277,7 @@ class Branches:
         task = asyncio.current_task(self._loop)
         return task if isinstance(task, Branch) else None
 
-    def observe(self) -> Branch | None:
+    def update_state(self) -> Branch | None:
         """Record whether the running branch is still cleaning up, and return it. Return None outside a branch.
 
         Call this whenever a branch is about to wait or to start something, because only the running branch can tell
@@ -283,7 +285,7 @@ class Branches:
         """
         branch = self.current
         if branch is not None:
-            branch.observe()
+            branch.update_state()
         return branch
 
     def raise_if_stop_due(self) -> None:
@@ -292,7 +294,7 @@ class Branches:
         The ending itself acts only when the loop is idle. Until then, the branch could start new work, such as a
         synchronous step, so this method stops it before it requests a call.
         """
-        branch = self.observe()
+        branch = self.update_state()
         if branch is not None and branch.is_stop_due and not branch.is_cleaning_up:
             branch.is_stopped = True
             raise asyncio.CancelledError

@@ -89,7 +89,7 @@ class ChildSubmitter:
             self._batch_size = min(2 * self._batch_size, BATCH_RECORDS)  # A rejection may have reduced it.
             replay.calls.on_children_written(staged.count)
         elif rejection.reason == "journal_full" or not staged.tasks:
-            self._journal.give_up(rejection)  # No child is to blame, so a smaller batch would not help.
+            self._journal.suspend_or_hold(rejection)  # No child is to blame, so a smaller batch would not help.
         elif staged.count > 1:
             self._batch_size = staged.count // 2  # Find the child that was rejected, or submit as many as fit.
         elif rejection.reason in DELAYING_REJECTIONS:

@@ -406,7 +406,7 @@ class Driver:
             if rejection is None:
                 self._reported_ignored.update(batch)
             else:
-                self.journal.give_up(rejection)
+                self.journal.suspend_or_hold(rejection)
 
         return self.journal.write_ignored(batch, on_answer)
 

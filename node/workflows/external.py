@@ -101,8 +101,12 @@ class ExternalCaller:
     def _on_answer(self, staged: ExternalStaged, rejection: Refused | None) -> None:
         """Handle the cluster's answer to the write of the oldest queued call.
 
-        A committed write dequeues the call. A rejection suspends the workflow, leaves the call queued to be made again,
-        or becomes the call's recorded error.
+        A committed write dequeues the call. For a rejection, the first case that applies decides:
+
+        1. The write had only records, or the journal is full: the workflow is suspended or held.
+        2. The reason is in `DELAYING_REJECTIONS`: the call stays queued, and is made again after a delay.
+        3. The signal's target has ended, and has not rejected it before: the call stays queued for another lookup.
+        4. Otherwise, the rejection becomes the call's recorded error.
         """
         signal = staged.signal
         # Besides its journal records, a write may carry a signal, or a signal with start (`staged.tasks`).
@@ -110,7 +114,7 @@ class ExternalCaller:
         if rejection is None:
             self._replay.calls.on_external_call_written()
         elif has_only_records or rejection.reason == "journal_full":
-            self._journal.give_up(rejection)  # The rejection concerns this workflow's journal, and not the target.
+            self._journal.suspend_or_hold(rejection)  # The rejection concerns this journal, and not the target.
         elif rejection.reason in DELAYING_REJECTIONS:
             self._delay(rejection.detail)
         elif rejection.reason == "already_ended" and signal is not None and signal.task != self._ended_target:

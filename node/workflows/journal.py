@@ -265,10 +265,10 @@ class JournalClient:
             self._failure = EndAttempt(Returned(error.reason))
         else:
             # The write was certainly not applied. Unless its sender handles rejections, the workflow suspends.
-            on_answer = request.on_answer or self.give_up
+            on_answer = request.on_answer or self.suspend_or_hold
             on_answer(Refused(error.reason, str(error)))
 
-    def give_up(self, rejection: Refused) -> None:
+    def suspend_or_hold(self, rejection: Refused) -> None:
         """Suspend the workflow after a rejection that no smaller write would avoid.
 
         A full journal holds it for an operator. After any other rejection, a new attempt tries again after a short

@@ -64,17 +64,17 @@ class _Future(asyncio.Future[Any]):
         return self._number
 
     def __await__(self) -> Generator[Any, None, Any]:
-        # `observe` returns the branch that is about to wait, and notes whether it is still handling a cancellation.
-        branch = self._branches.observe()
+        # `update_state` returns the branch that is about to wait, and notes whether it still handles a cancellation.
+        branch = self._branches.update_state()
         try:
             return (yield from super().__await__())
         except asyncio.CancelledError as error:
             loop = cast("_Loop", self.get_loop())
-            # `close` cancels the branches only to remove them from memory. They must not react as to a cancellation,
-            # which a `TaskGroup`, for example, would replace with the errors that it has so far.
+            # `close` cancels the branches only to remove them from memory. They get `Unwind` instead, because code
+            # reacts to a `CancelledError`: a `TaskGroup`, for example, would raise its members' errors in its place.
             if loop.is_closing:
                 raise Unwind from None
-            loop.check_cancelled_wait(self)  # This raises `Unwind` if the workflow must be held.
+            loop.hold_if_shared_wait_timed_out(self)  # A hold raises `Unwind`.
             if branch is not None:
                 branch.on_cancelled(error)
             raise
@@ -174,7 +174,7 @@ class _Loop:
         self.waits.on_future(future, sys._getframe(1))
         return future
 
-    def check_cancelled_wait(self, future: asyncio.Future[Any]) -> None:
+    def hold_if_shared_wait_timed_out(self, future: asyncio.Future[Any]) -> None:
         """Hold the workflow if a timeout has ended a wait for an asyncio primitive that the whole process shares.
 
         `future` is the future of the cancelled wait. Another workflow may have held the primitive, such as a global
@@ -200,9 +200,9 @@ class _Loop:
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
         """Start a branch. If its creator is cleaning up, it joins that cleanup, so that an ending does not cancel it.
 
-        `observe` returns the running branch, if any, after updating whether it is cleaning up, which `add` then checks.
+        `update_state` returns the running branch, if any, and notes whether it is cleaning up, which `add` checks.
         """
-        creator = self.branches.observe()
+        creator = self.branches.update_state()
         branch = self._start_branch(coro, name, context)
         if creator is not None:
             creator.add(branch)

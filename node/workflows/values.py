@@ -62,7 +62,9 @@ class RecordedValues:
         if `is_accepted` says that a workflow has converted the argument for a call or a restart.
         """
         source = Observed("argument", argument.name[:TEXT_MAX])
-        was_read = self._observations.has_progress  # A body that has started has received all of its arguments.
+        # `has_progress` means that the journal has an entry which only a started body causes, such as a call. A body
+        # starts only after all of its arguments have been accepted.
+        was_read = self._observations.has_progress
         if is_accepted or was_read or self._find(source):
             subject = f"the argument `{argument.name}`"
             return self._restore(
@@ -185,9 +187,11 @@ class RecordedValues:
         """Encode arguments that a validator has just rejected, or return None if the rejection stands.
 
         A deploy may make a validator stricter, but a replay must not fail on values that were accepted earlier. The
-        rejection is therefore ignored if the journal already has this call. For a new call, it is ignored only if each
-        argument is valid now or was validated earlier: either the workflow received it with the same annotation, or it
-        contains an object, such as a model, whose validators ran when the object was created.
+        rejection is therefore ignored if the journal already has this call, or if one of these holds for each argument:
+
+        - It contains an object, such as a model, whose validators ran when the object was created.
+        - The workflow has received it with the same annotation.
+        - The validators accept it now.
         """
         with contextlib.suppress(ConversionError):
             with restoring():  # Validators cannot reject a value in this block.

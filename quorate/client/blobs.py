@@ -92,7 +92,7 @@ async def load_awaited(transport: HttpTransport, task: str, data: Any, timeout_s
     except QuorateError as error:
         if not is_outage(error) or transport.backend.now() >= deadline:
             raise
-    await transport.outlast_outage(partial(transport.call, GET, task), deadline - transport.backend.now())
+    await transport.retry_during_outage(partial(transport.call, GET, task), deadline - transport.backend.now())
     return await load_value(transport, data)
 
 

@@ -172,8 +172,9 @@ class ClientCore:
     async def submit(self, prepared: PreparedTasks, *, is_atomic: bool) -> list[str]:
         """Submit tasks and return their IDs in order.
 
-        With `is_atomic`, the cluster accepts all tasks or none, provided that they fit in one request. Otherwise, they
-        are sent in several batches, and an error can leave some of them submitted.
+        With `is_atomic`, the cluster accepts all tasks or none, provided that they fit in one request
+        (`MAX_BATCH_SIZE` and `MAX_BATCH_BYTES`). A larger submission is not rejected, but loses that guarantee. Like
+        one without `is_atomic`, it is sent in batches, and an error can leave some of its tasks submitted.
         """
         # A single task can share a request with concurrent calls.
         if len(prepared.bodies) == 1 and is_atomic:

@@ -294,7 +294,7 @@ class _Lane:
         """The submissions that have been sent and not answered, and that therefore keep later ones queued."""
         self.held_until = 0.0
         """When `unacknowledged` stops delaying the queue, unless the lane is ordered."""
-        self.acknowledged = backend.signal()
+        self.flusher_wakeup = backend.signal()
         """Wakes the flusher when `unacknowledged` shrinks."""
 
     def is_busy(self, now: float) -> bool:
@@ -454,7 +454,7 @@ class Sender:
         if len(batch) > 1 and not lane.is_ordered:
             self._force_batching_until = self._backend.now() + HOLD_S
         if lane.flusher is not None:
-            lane.acknowledged.set()
+            lane.flusher_wakeup.set()
         # A late answer may find that its lane was already discarded, and that a new lane has the same key.
         elif not lane.unacknowledged and self._lanes.get(lane.key) is lane:
             del self._lanes[lane.key]
@@ -462,14 +462,15 @@ class Sender:
     async def _flush(self, lane: _Lane) -> None:
         """Send the next batch of a lane as soon as it is its turn, and settle all its submissions.
 
-        The background task that runs this method is the lane's flusher only until it has taken its batch. In an ordered
-        lane, which has pipelined tasks, it waits for the previous batch without a time limit. If its own batch fails
-        there for any reason other than a permanent rejection, all queued tasks fail too.
+        The background task that runs this is the lane's flusher only until it has taken its batch. An ordered lane
+        has the tasks of `quorate.pipeline` blocks, whose callers do not wait for each submission. There, the flusher
+        waits for the previous batch without a time limit, and if its own batch fails for any reason other than a
+        permanent rejection, all queued tasks fail too.
         """
         while lane.is_busy(now := self._backend.now()):
-            lane.acknowledged.clear()
+            lane.flusher_wakeup.clear()
             hold_s = None if lane.is_ordered else lane.held_until - now
-            if not await self._backend.wait(lane.acknowledged, hold_s):
+            if not await self._backend.wait(lane.flusher_wakeup, hold_s):
                 lane.unacknowledged.clear()  # A slow request must not delay the queue for more than `HOLD_S`.
         this_task = lane.flusher
         lane.flusher = None

@@ -57,7 +57,7 @@ class Call(Trigger):
     number: int = 0
     """The request count that includes this call."""
     observed_at: int | None = None
-    """The request count when the code first saw the outcome or cancelled the call."""
+    """The request count when the code first saw the outcome or cancelled the call, which made the call *observed*."""
     is_read: bool = False
     """Whether the code has asked for the result or the error, or has left a saga that undoes the call."""
     dependencies: tuple[TaskId, ...] = ()

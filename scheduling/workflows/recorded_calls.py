@@ -83,11 +83,13 @@ class RecordedCalls:
     def rewind(self, raised: Raised, resume_timer: Callable[[Called], Called]) -> Set[TaskId]:
         """Apply a retry: forget the calls that it discards, and prepare those that it repeats. Return the latter.
 
-        `raised` is the journal's record of the failure, which lists these calls. A repeated call keeps its ID and gets
-        the next round. The journal has no record of that round, so the call is made again. A repeated timer only gets a
-        new due time from `resume_timer`.
+        `raised` is the journal entry that was written when the function failed. It lists the calls that a retry
+        discards, repeats or keeps as unordered. A repeated call keeps its ID and gets the next round. The journal has
+        no record of that round, so the call is made again. A repeated timer only gets a new due time from
+        `resume_timer`.
         """
         self.discarded.update(raised.discarded)
+        # An unordered call follows the retry point and keeps its record, but the code may request it later, or never.
         self._unordered.update(raised.unordered)
         # The children that have no outcome are repeated too, even if `raised` does not list them. A child that was
         # still running at the failure may have succeeded since, and then it keeps its result.

@@ -174,7 +174,10 @@ class RequestedCalls:
             self._write_buffer.add(CallCancelled(call.id))
 
     def observe(self, call: Call) -> None:
-        """Note that the code may from now on depend on how a call has ended."""
+        """Mark a call as *observed*: the code may from now on depend on how it has ended.
+
+        A manual retry uses the mark. It is unrelated to an observation (`Observed`), and adds no journal entry.
+        """
         if call.observed_at is None:
             call.observed_at = self.request_count
 

@@ -89,6 +89,7 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
     """
     check_owned(store, (command.namespace,))
     # This limit is only for attempts. Their leases are named "<task>.<fence>", and a client session ID has no dot.
+    # It omits `preceding`, because staged arrivals have no lease and so never count towards it.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) >= MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
     if len(store.barriers.arrivals.records) + preceding >= MAX_ARRIVALS:

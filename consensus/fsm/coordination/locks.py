@@ -25,7 +25,13 @@ from quorate.consensus.fsm.coordination.wait_queues import (
     remove_ticket,
     tickets_of,
 )
-from quorate.consensus.fsm.records.coordination import MAX_PER_ATTEMPT, Address, ForcedRelease, LockTicket, Primitive
+from quorate.consensus.fsm.records.coordination import (
+    MAX_PER_ATTEMPT,
+    ForcedRelease,
+    LockTicket,
+    Primitive,
+    PrimitiveKey,
+)
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.protocol.commands import Done, Rejection
@@ -147,7 +153,7 @@ def _validate(store: Store, command: Acquire) -> None:
     if len(store.locks.primitives.records) + count > MAX_PRIMITIVES or len(store.locks.tickets.records) >= MAX_TICKETS:
         raise Rejection("too_many_locks", locks=MAX_PRIMITIVES, tickets=MAX_TICKETS)
     store.check_live_bytes(len(command.data) * count, "data")
-    addresses: list[Address] = [(command.kind, command.namespace, name) for name in command.names]
+    addresses: list[PrimitiveKey] = [(command.kind, command.namespace, name) for name in command.names]
     for address in addresses:
         _validate_name(store, command, address)
     # The request takes its locks in order. Only its first wait can be checked now, and `grant` checks the later ones.
@@ -158,7 +164,7 @@ def _validate(store: Store, command: Acquire) -> None:
             return
 
 
-def _validate_name(store: Store, command: Acquire, address: Address) -> None:
+def _validate_name(store: Store, command: Acquire, address: PrimitiveKey) -> None:
     """Reject a request if it can neither take nor wait for the lock at `address`, which is one of those it names."""
     kind, _, name = address
     # A request for several locks must not include one that its owner already holds or waits for. `acquire` has already

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.coordination import Address, LockTicket, Party, Primitive
+from quorate.consensus.fsm.records.coordination import LockTicket, Party, Primitive, PrimitiveKey
 from quorate.consensus.fsm.records.sorted_index import SortedIndex
 from quorate.consensus.fsm.store.quotes import quoted
 from quorate.consensus.fsm.store.store import Store
@@ -29,7 +29,7 @@ A ring uses the `priority` field for each member's position, so priority inherit
 """
 
 
-def next_grantable(store: Store, address: Address) -> LockTicket | None:
+def next_grantable(store: Store, address: PrimitiveKey) -> LockTicket | None:
     """Return the waiter that can be granted the lock now, or None."""
     waiters = store.locks.index.waiters.get(address)
     if waiters is None:
@@ -48,7 +48,7 @@ def next_grantable(store: Store, address: Address) -> LockTicket | None:
     return ticket if _fits(store, primitive, ticket.share) else None
 
 
-def is_free_for(store: Store, address: Address, share: int, priority: int) -> bool:
+def is_free_for(store: Store, address: PrimitiveKey, share: int, priority: int) -> bool:
     """Return whether a new request would be granted without waiting.
 
     `share` is the number of permits that the request needs, or 0 for exclusive use.
@@ -76,7 +76,7 @@ def _fits(store: Store, primitive: Primitive, share: int) -> bool:
     return store.locks.index.taken.get(primitive.address, 0) + (share or primitive.limit) <= primitive.limit
 
 
-def holders_of(store: Store, address: Address, limit: int | None = None) -> list[LockTicket]:
+def holders_of(store: Store, address: PrimitiveKey, limit: int | None = None) -> list[LockTicket]:
     """Return up to `limit` holders of a lock, oldest request first."""
     return [store.locks.tickets.records[number] for number in store.locks.index.holders.get(address, [])[:limit]]
 
@@ -93,7 +93,7 @@ def is_fully_granted(store: Store, request: int) -> bool:
     return bool(tickets) and tickets[-1].fence > 0 and not tickets[-1].remaining
 
 
-def find_holder(store: Store, address: Address, fence: int, numbers: list[int]) -> LockTicket | None:
+def find_holder(store: Store, address: PrimitiveKey, fence: int, numbers: list[int]) -> LockTicket | None:
     """Return the ticket that holds a lock with a fencing token, or None.
 
     `numbers` lists the tickets of the expected owner. Another owner's ticket may or may not be found, so the caller
@@ -174,7 +174,7 @@ def _acquire_next(store: Store, ticket: LockTicket) -> None:
     enqueue(store, replace(ticket, number=number, name=name, remaining=remaining, fence=0, keys=list(ticket.keys)))
 
 
-def open_primitive(store: Store, address: Address, limit: int) -> None:
+def open_primitive(store: Store, address: PrimitiveKey, limit: int) -> None:
     """Create the record of a lock, semaphore or election if it does not exist.
 
     The first request for an unused name sets the number of permits.
@@ -244,12 +244,12 @@ def close_if_idle(store: Store, primitive: Primitive) -> None:
     refresh(store, primitive.address)
 
 
-def refresh(store: Store, address: Address) -> None:
+def refresh(store: Store, address: PrimitiveKey) -> None:
     """Recheck whether a waiter can acquire the lock now. Call this after changing the lock or its wait queue."""
     store.locks.index.grantable.include(address, next_grantable(store, address))
 
 
-def describe_deadlock(store: Store, party: Party, address: Address, taken: Sequence[Address] = ()) -> str:
+def describe_deadlock(store: Store, party: Party, address: PrimitiveKey, taken: Sequence[PrimitiveKey] = ()) -> str:
     """Describe the deadlock that would result if the owner `party` waited for the lock at `address`.
 
     Return "" if there would be no deadlock. `taken` lists the locks that the request acquires before it starts to wait.
@@ -266,7 +266,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
         tickets = [store.locks.tickets.records[number] for number in store.locks.index.parties.get(other, ())]
         return [wait_at(ticket.address) for ticket in tickets if not ticket.fence]
 
-    def wait_at(other: Address) -> WaitEdge[Party]:
+    def wait_at(other: PrimitiveKey) -> WaitEdge[Party]:
         """Describe a wait for a lock, but hide its name if it is in another namespace."""
         wait = _wait_at(store, other)
         _, namespace, _ = other
@@ -282,7 +282,7 @@ def describe_deadlock(store: Store, party: Party, address: Address, taken: Seque
     return " -> ".join([*waits, requester_owner or requester_lease]) if waits else ""
 
 
-def _wait_at(store: Store, address: Address) -> WaitEdge[Party]:
+def _wait_at(store: Store, address: PrimitiveKey) -> WaitEdge[Party]:
     """Describe a wait for a lock as an edge of the wait-for graph.
 
     The wait for a semaphore can end when any one holder releases it. The wait for another kind of lock depends on all

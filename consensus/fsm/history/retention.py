@@ -269,7 +269,8 @@ def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint
     The caller must have marked the share as changed with the table's `touch`. The share is then updated in place,
     because the table's `edit` would index the whole share again for every task that ends.
 
-    Only the block counts dropped signals and named records, which are rows that are looked up by name (see `archive`).
+    Only the block counts dropped signals and named records. A named record is a row that is not a task and is looked up
+    by name, such as the outcome of an update (see `archive`).
     """
     size_bytes = footprint.size_bytes
     tasks = footprint.tasks
@@ -389,7 +390,8 @@ def delete_rows(store: Store, footprint: Footprint) -> None:
     _add_usage(store, share, block, footprint, -1)
     for end_seq in footprint.end_seqs:
         _mark_purged(store, share, end_seq)
-        # `end_seq` is the row's position. The replicated state may still have its blob references, or a copy of it.
+        # `end_seq` is the row's sequence number in the history. The replicated state may still have the row's blob
+        # references, or a copy of it, under that number.
         for table in (store.history.blob_rows, store.history.recent_records):
             if end_seq in table.records:
                 table.drop(end_seq)

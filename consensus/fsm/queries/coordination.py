@@ -8,10 +8,10 @@ from quorate.consensus.fsm.coordination import locks, sessions, wait_queues
 from quorate.consensus.fsm.coordination.barriers import current_generation
 from quorate.consensus.fsm.coordination.votes import find_vote
 from quorate.consensus.fsm.records.coordination import (
-    Address,
     BarrierArrival,
     ClientSession,
     LockTicket,
+    PrimitiveKey,
 )
 from quorate.consensus.fsm.store.store import Store
 
@@ -48,11 +48,11 @@ class CoordinationQueries:
             self._store.locks.tickets.records[number] for number in self._store.locks.index.revoked.get(session, ())
         ]
 
-    def waiting(self, address: Address, limit: int) -> list[LockTicket]:
+    def waiting(self, address: PrimitiveKey, limit: int) -> list[LockTicket]:
         """Return up to `limit` waiters in queue order."""
         return [self.tickets[number] for _, number in islice(self._store.locks.index.waiters.get(address, ()), limit)]
 
-    def waiting_count(self, address: Address) -> int:
+    def waiting_count(self, address: PrimitiveKey) -> int:
         return len(self._store.locks.index.waiters.get(address, ()))
 
     def held_by(self, session: str, limit: int) -> list[LockTicket]:
@@ -60,7 +60,9 @@ class CoordinationQueries:
         numbers = self._store.leases.requests.get(session, ())
         return list(islice((self.tickets[number] for number in numbers if number in self.tickets), limit))
 
-    def addresses(self, kind: str, namespace: str | None, prefix: str, after: tuple[str, str]) -> Iterator[Address]:
+    def addresses(
+        self, kind: str, namespace: str | None, prefix: str, after: tuple[str, str]
+    ) -> Iterator[PrimitiveKey]:
         """Iterate in name order over the barriers, the votes, or the locks of one kind that are in use.
 
         Only names that start with `prefix` and sort after the namespace and name `after` are included. If `namespace`

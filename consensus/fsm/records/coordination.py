@@ -26,7 +26,7 @@ MAX_PER_ATTEMPT = 16
 The limit exists because a single log entry must release all of them when the attempt ends.
 """
 
-Address = tuple[str, str, str]
+PrimitiveKey = tuple[str, str, str]
 """The (kind, namespace, name) that identifies a lock, barrier or other primitive."""
 Party = tuple[str, str]
 """The (lease, owner name) that identifies a holder or waiter. A lease is a client session or a running attempt."""
@@ -88,7 +88,7 @@ class Primitive(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields
     """For a token ring, whose members hold the lock in turn, the position of the member that held it last."""
 
     @property
-    def address(self) -> Address:
+    def address(self) -> PrimitiveKey:
         return self.kind, self.namespace, self.name
 
 
@@ -129,7 +129,7 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
     """Whether an operator has revoked the lock. It stays taken until the holder releases it or its lease ends."""
 
     @property
-    def address(self) -> Address:
+    def address(self) -> PrimitiveKey:
         return self.kind, self.namespace, self.name
 
     @property
@@ -155,13 +155,13 @@ class LockIndex:
     """In-memory index of locks and their holders and waiters. It is rebuilt on restore."""
 
     def __init__(self) -> None:
-        self.holders: Groups[Address, int] = Groups()
-        """The `LockTicket.number` of each holder. An `Address` identifies a lock, here and below."""
-        self.taken: Counts[Address] = Counts()
+        self.holders: Groups[PrimitiveKey, int] = Groups()
+        """The `LockTicket.number` of each holder. A `PrimitiveKey` identifies a lock, here and below."""
+        self.taken: Counts[PrimitiveKey] = Counts()
         """The total number of permits that the holders have."""
-        self.waiters: LargeGroups[Address, tuple[int, int]] = LargeGroups()
+        self.waiters: LargeGroups[PrimitiveKey, tuple[int, int]] = LargeGroups()
         """The `LockTicket.rank` of each waiter."""
-        self.addresses: SortedSet[Address] = SortedSet()
+        self.addresses: SortedSet[PrimitiveKey] = SortedSet()
         """The locks that have holders or waiters."""
         self.by_identity: Lookup[TicketKey, int] = Lookup()
         """Maps each `LockTicket.identity` to the ticket's number, to detect an owner's repeated request for a lock."""
@@ -173,16 +173,16 @@ class LockIndex:
         """The ticket numbers of each request for several locks, keyed by the number of its first ticket."""
         self.timeouts: SortedIndex[tuple[int, int]] = SortedIndex()
         """(due time, `LockTicket.number`) for each waiter with a timeout and each holder with a maximum hold time."""
-        self.lock_delays: SortedIndex[tuple[int, Address]] = SortedIndex()
+        self.lock_delays: SortedIndex[tuple[int, PrimitiveKey]] = SortedIndex()
         """(`delayed_until`, address) for each lock that is unavailable because a holder has lost its lease."""
-        self.break_expiry: SortedIndex[tuple[int, Address]] = SortedIndex()
+        self.break_expiry: SortedIndex[tuple[int, PrimitiveKey]] = SortedIndex()
         """(expiry time, address) for each record of a forced release."""
         self.ticket_counts: Counts[tuple[str, bool]] = Counts()
         """Number of holders and waiters, keyed by (kind of lock, True for holders or False for waiters)."""
-        self.grantable: SortedSet[Address] = SortedSet()
+        self.grantable: SortedSet[PrimitiveKey] = SortedSet()
         """The locks, semaphores and elections that their next waiter can acquire now."""
 
-    def is_in_use(self, address: Address) -> bool:
+    def is_in_use(self, address: PrimitiveKey) -> bool:
         return address in self.holders or address in self.waiters
 
     def adjust_primitive(self, primitive: Primitive, change: int) -> None:
@@ -255,7 +255,7 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False, forbid_unknow
     """For the entry phase of a double barrier, the generation number of the matching exit phase."""
 
     @property
-    def address(self) -> Address:
+    def address(self) -> PrimitiveKey:
         return "barrier", self.namespace, self.name
 
     @property
@@ -281,7 +281,7 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     """Whether the participant's lease has ended. The barrier no longer waits for it, but it may rejoin."""
 
     @property
-    def address(self) -> Address:
+    def address(self) -> PrimitiveKey:
         return "barrier", self.namespace, self.name
 
 
@@ -308,7 +308,7 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
     detail: Detail = ""
 
     @property
-    def address(self) -> Address:
+    def address(self) -> PrimitiveKey:
         return "vote", self.namespace, self.name
 
     @property
@@ -335,11 +335,11 @@ class BarrierIndex:
     """In-memory index of barrier generations, arrivals and votes, rebuilt on restore."""
 
     def __init__(self) -> None:
-        self.current: Lookup[Address, int] = Lookup()
+        self.current: Lookup[PrimitiveKey, int] = Lookup()
         """The number of each vote, and of the current generation (round) of each barrier."""
-        self.addresses: SortedIndex[Address] = SortedIndex()
+        self.addresses: SortedIndex[PrimitiveKey] = SortedIndex()
         """The keys of `current` in order, for listing barriers and votes."""
-        self.parties: Lookup[tuple[Address, str], int] = Lookup()
+        self.parties: Lookup[tuple[PrimitiveKey, str], int] = Lookup()
         """Maps (barrier, participant name) to the ID of that participant's arrival record."""
         self.members: Groups[int, int] = Groups()
         """Maps each barrier generation (round) to the IDs of its arrival records."""

@@ -41,7 +41,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     version: KvVersion = 0
     """The most recently issued key-value version."""
     tickets: Count = 0
-    """The last number given to a lock request, barrier generation, barrier arrival or vote."""
+    """The last number given to a lock request, barrier generation, barrier arrival, vote, update or signal."""
     reconciled: Count = 0
     """The last value of the counter that numbers network partitions, conflicts and conflict resolution tasks."""
     clients_renewed: Ms = 0

@@ -13,7 +13,7 @@ from quorate.scheduling.cron.schedule import FiredSpan, QueuedOccurrence, Schedu
 from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, Task, TaskId
 
-Address = tuple[str, str]
+ScheduleKey = tuple[str, str]
 """The (namespace, name) of a schedule."""
 
 
@@ -82,7 +82,7 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
         return bool(self.waiting) and not (self.paused and self.waiting[0].occurrence_ms)
 
     @property
-    def address(self) -> Address:
+    def address(self) -> ScheduleKey:
         return self.namespace, self.name
 
     @property
@@ -93,11 +93,11 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
 class ScheduleIndex:
     """In-memory index of schedules, rebuilt on restore."""
 
-    def __init__(self, schedules: Mapping[Address, ScheduleRecord]) -> None:
+    def __init__(self, schedules: Mapping[ScheduleKey, ScheduleRecord]) -> None:
         self._schedules = schedules
-        self.due: SortedIndex[tuple[int, Address]] = SortedIndex()
+        self.due: SortedIndex[tuple[int, ScheduleKey]] = SortedIndex()
         """The time of the next occurrence of each active schedule."""
-        self.releasable: SortedSet[Address] = SortedSet()
+        self.releasable: SortedSet[ScheduleKey] = SortedSet()
         """The schedules whose queued run can start because the previous run has ended."""
         self.live: Groups[str, int] = Groups()
         """The `seq` of the unfinished tasks, by the full name of their schedule."""
@@ -114,9 +114,9 @@ class ScheduleIndex:
         """
         self.retryable: SortedSet[str] = SortedSet()
         """The full names of the schedules that have `retries` and no `runs`."""
-        self.stalled: Lookup[Address, ScheduleRecord] = Lookup()
+        self.stalled: Lookup[ScheduleKey, ScheduleRecord] = Lookup()
         """The active schedules whose next occurrence could not be computed."""
-        self.uncomputed: Lookup[Address, ScheduleRecord] = Lookup()
+        self.uncomputed: Lookup[ScheduleKey, ScheduleRecord] = Lookup()
         """The active schedules that wait for the leader to compute their next occurrence."""
 
     def adjust(self, schedule: ScheduleRecord, change: int) -> None:

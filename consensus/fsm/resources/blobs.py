@@ -225,9 +225,9 @@ def release(is_failure: bool, store: Store, end_seq: int) -> None:
 def _expire_early(store: Store, is_failure: bool) -> None:
     """Delete a row with blobs before it expires, to bring a pool of the history back within its budget.
 
-    The row is the oldest one of the namespace whose blobs take the most bytes in the pool. If it is a task, the rows of
-    its archive are deleted too. The deletion is reported as an early expiry, unless another limit has already removed
-    the row.
+    The row is the oldest one of the namespace whose blobs take the most bytes in the pool. It is either a task, whose
+    archive is deleted too, or a named record, such as the outcome of an update. The deletion is reported as an early
+    expiry, unless another limit has already removed the row.
     """
     pool = store.blob_index.pool_of(is_failure)
     # Among namespaces of the same size, take the one with the oldest row.

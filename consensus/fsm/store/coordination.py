@@ -6,7 +6,6 @@ A lease is the ID of a client session, or `<task>.<fence>` for an attempt.
 from collections.abc import Mapping
 
 from quorate.consensus.fsm.records.coordination import (
-    Address,
     BarrierArrival,
     BarrierGeneration,
     BarrierIndex,
@@ -14,6 +13,7 @@ from quorate.consensus.fsm.records.coordination import (
     LockIndex,
     LockTicket,
     Primitive,
+    PrimitiveKey,
     VoteRecord,
 )
 from quorate.consensus.fsm.records.core import StoppingAttempt
@@ -110,8 +110,10 @@ class LockTables:
         self.live_bytes = 0
         """The part of `Store.live_bytes` that the data of the tickets takes."""
         self.index = LockIndex()
-        self.primitives = StateTable[Address, Primitive](Primitive, "address", index=self.index.adjust_primitive)
+        self.primitives = StateTable[PrimitiveKey, Primitive](Primitive, "address", index=self.index.adjust_primitive)
+        """One record for each lock, semaphore, election or token ring that is in use, by kind, namespace and name."""
         self.tickets = StateTable[int, LockTicket](LockTicket, "number", index=self._index_ticket)
+        """One record for each holder or waiter of a primitive, by ticket number."""
 
     def _index_ticket(self, ticket: LockTicket, change: int) -> None:
         self.live_bytes += change * len(ticket.data)

@@ -120,7 +120,7 @@ class ThrottleIndex:
         self._table.put(ThrottleState(*key, limits.running, rate_limit, limits.per_ms, recent_starts))
 
     def adjust_ready(self, task: Task, key: ThrottleKey, change: int) -> None:
-        """Add a ready task to the queue of its throttle, or remove it.
+        """Add a ready task to the queue of its throttle if `change` is 1, or remove it if `change` is -1.
 
         `key` is the task's `queue_key_of`. The task that is added may displace the last admitted one from the ready
         queue, and one that is removed may make room for another. `_rebalance` moves those.

@@ -48,7 +48,7 @@ class StagedEffects(msgspec.Struct):
     lease: str
     task: TaskId = NO_TASK
     append_number: int | None = None
-    """Distinguishes the commits of one workflow attempt, so that a later arrival does not count as a repetition."""
+    """The number of the workflow's journal append that commits the effects, or None if a result commits them."""
     kind: str = "submission"
     """The kind of side effect that is being validated, so that an error can name the one that was rejected."""
     tasks: SubmissionPlan | None = None
@@ -82,7 +82,7 @@ class StagedEffects(msgspec.Struct):
         self.releases = [self._held_ticket(op) for op in staged if isinstance(op, StagedRelease)]
         self.kind = "arrival"
         # A barrier ignores an arrival with a repeated key. A workflow can commit several times in one attempt, so its
-        # key includes the number of the commit.
+        # key includes `append_number`, the number of the journal append that makes this commit.
         key = self.lease if self.append_number is None else f"{self.lease}/{self.append_number}"
         for arrival in [op for op in staged if isinstance(op, StagedArrival)]:
             if any((arrival.namespace, arrival.name) == (other.namespace, other.name) for other in self.arrivals):

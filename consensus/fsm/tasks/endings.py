@@ -62,7 +62,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     task.ended_stamp = store.now.stamp
     if task.lineage is not None:
         # Record whether the parent workflow is responsible for this failure, or needs this result for a retry.
-        children.note_caller(store, task, task.lineage.parent)
+        children.set_child_retry_flags(store, task, task.lineage.parent)
     transitions.record_event(store, task, str(state), detail)
     if store.workflows.journals.records or store.workflows.abandoned.records:
         _update_workflows(store, task)

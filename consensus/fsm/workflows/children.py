@@ -106,12 +106,14 @@ def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId)
     return store.workflows.abandoned.drop(abandoned.parent).call
 
 
-def note_caller(store: Store, task: Task, parent: TaskId) -> None:
+def set_child_retry_flags(store: Store, task: Task, parent: TaskId) -> None:
     """Set the flags of an ending task that depend on what its parent workflow is doing.
 
     - `failed_while_awaited` says that the failure is the workflow's to handle, so the task cannot be retried by itself.
     - `is_needed_for_retry` makes the history retain a successful task for as long as it retains failed tasks, because a
       retry of the workflow will ask for the result.
+
+    An abandoned child counts although its workflow has ended, because a retry of that workflow resumes the call.
     """
     record = journals.find_open(store, parent)
     abandoned = store.workflows.abandoned.records.get(parent)

@@ -25,7 +25,8 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
     raised = _describe_failure(entries)
     # A retry repeats the calls that the failure names and the unfinished children, except for the discarded calls.
     repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
-    # `raised.point` names the calls of this workflow that decide whether a retry is safe. A repeated child workflow
+    # `raised.point` holds the name of the call at the retry point, and the names of the calls that make a retry unsafe,
+    # such as a payment that may have taken effect, was not undone and would run again. A repeated child workflow
     # continues from its own journal and has its own such calls, so it is listed for the retry to look up.
     handlers = journals.list_submitted_children(entries)
     workflows = {call: handler for call, handler in handlers.items() if call in repeated and store.is_workflow(handler)}

@@ -145,8 +145,9 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
         record.seen = min(status.seen, record.length)
         record.progress = status.progress or record.progress
         if record.signals_read or status.signals_read:
-            # `|` keeps the higher count of each name, so that the counts never fall. After a retry, the workflow may
-            # fail before it has read an answered update again, and that update must not be withdrawn as unread.
+            # When the workflow ends, the signals beyond these counts are passed on or withdrawn as unread. After a
+            # retry, it may fail before it has read an answered update again, and a lower count would withdraw that
+            # update. `|` therefore keeps the higher count of each name.
             highest = Counter(record.signals_read) | Counter(status.signals_read)
             max_names = record.signals  # Only a faulty worker reports more names than there are signals.
             record.signals_read = dict(sorted(highest.items())[:max_names])

@@ -308,8 +308,8 @@ def _keep_in_journal(store: Store, record: WorkflowRecord, dropped_until: int) -
 def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_until: int | None) -> WorkflowRecord:
     """Open the journal of a new run, and queue its task, which uses the submission of the oldest unread signal.
 
-    The task is created from `store.next_runs` before the next command. The caller must move the signals to the record
-    that this returns.
+    The task is created from `store.next_runs` before the next command. The caller must first put the unread signals
+    into the backlog of `record` with `backlogs.add`, and afterwards pass that backlog to the record that this returns.
 
     Each signal in a backlog has an increasing *backlog number*. `dropped_until` is None for an ordinary next run, which
     inherits the whole backlog. Otherwise, it is the highest backlog number of the dropped signals of a workflow that
@@ -320,7 +320,8 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
     run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
     dropped_by = "" if dropped_until is None else task.id  # A next run with `dropped_by` fails at once.
     store.next_runs.append(NextRun(replace(request, id=run), types_digest, dropped_by))
-    latest_backlog_number = store.now.tickets  # This counter issues the backlog numbers.
+    # Backlog numbers come from the same counter as lock tickets, so no signal has a number above its current value.
+    latest_backlog_number = store.now.tickets
     next_run = WorkflowRecord(run, inherited_until=dropped_until or latest_backlog_number)
     store.workflows.journals.put(next_run)
     return next_run

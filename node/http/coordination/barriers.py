@@ -18,7 +18,7 @@ from quorate.api.barriers import (
     GenerationInfo,
 )
 from quorate.api.parameters import ListingQuery
-from quorate.consensus.fsm.records.coordination import Address, BarrierArrival
+from quorate.consensus.fsm.records.coordination import BarrierArrival, PrimitiveKey
 from quorate.consensus.protocol.commands import Arrive, Depart, Done, ResolveBarrier
 from quorate.node.admission.errors import ProblemError, problem_from_outcome
 from quorate.node.http.coordination.owners import authorize_session, parse_address, select_page
@@ -43,7 +43,7 @@ async def list_barriers(service: HttpService, _request: HttpRequest, query: List
     return BarrierListInfo(page, cursor)
 
 
-def _render_barrier(service: HttpService, address: Address, max_arrivals: int) -> BarrierInfo:
+def _render_barrier(service: HttpService, address: PrimitiveKey, max_arrivals: int) -> BarrierInfo:
     machine = service.peer.machine
     current = machine.coordination.current_generation(address[1], address[2])
     if current is None:

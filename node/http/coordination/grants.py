@@ -22,7 +22,7 @@ from quorate.api.locks import (
     RevokedFencesInfo,
 )
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
-from quorate.consensus.fsm.records.coordination import Address, LockTicket
+from quorate.consensus.fsm.records.coordination import LockTicket, PrimitiveKey
 from quorate.consensus.protocol.commands import (
     CloseClientSession,
     Command,
@@ -62,7 +62,7 @@ async def list_primitives(service: HttpService, _request: HttpRequest, query: ap
     return PrimitiveListInfo(page, cursor)
 
 
-def _render_primitive(service: HttpService, address: Address, max_holders: int, max_waiters: int) -> PrimitiveInfo:
+def _render_primitive(service: HttpService, address: PrimitiveKey, max_holders: int, max_waiters: int) -> PrimitiveInfo:
     coordination = service.peer.machine.coordination
     record = coordination.primitives.get(address)
     limit, delay_until, broken = (0, 0, None) if record is None else (record.limit, record.delayed_until, record.broken)

@@ -18,7 +18,7 @@ import msgspec
 from quorate.api.locks import OwnerRequest
 from quorate.api.parameters import DEFAULT_NAMESPACE, ListingQuery
 from quorate.api.types import PrimitiveName
-from quorate.consensus.fsm.records.coordination import Address
+from quorate.consensus.fsm.records.coordination import PrimitiveKey
 from quorate.node.admission.errors import ProblemError, invalid_field, no_quorum
 from quorate.node.http.parameters import (
     decode_address_cursor,
@@ -33,7 +33,7 @@ ID_KEY_POLL_S: Final = 0.02
 
 NO_KEY: Final = " "
 """Placeholder key for a lock request without an `Idempotency-Key` header. No valid header has this value."""
-Scan = Callable[[str, str | None, str, tuple[str, str]], Iterator[Address]]
+Scan = Callable[[str, str | None, str, tuple[str, str]], Iterator[PrimitiveKey]]
 """Iterates over addresses, given the kind, the namespace, a name prefix and the namespace and name to start after."""
 
 
@@ -45,7 +45,7 @@ class ResolvedOwner(NamedTuple):
     has_implicit_session: bool
 
 
-def parse_address(request: HttpRequest, kind: str) -> Address:
+def parse_address(request: HttpRequest, kind: str) -> PrimitiveKey:
     """Return the kind, namespace and name of the lock or other primitive in the URL."""
     return kind, request.query.get("namespace", DEFAULT_NAMESPACE), parse_name(request)
 
@@ -113,7 +113,7 @@ async def _wait_for_id_key(service: HttpService, timeout_s: float) -> bytes:
     return service.peer.machine.id_key
 
 
-def select_page(query: ListingQuery, scan: Scan, kind: str) -> tuple[list[Address], str | None]:
+def select_page(query: ListingQuery, scan: Scan, kind: str) -> tuple[list[PrimitiveKey], str | None]:
     """Return the addresses on the page and the cursor of the next page."""
     if query.all_namespaces and query.namespace:
         raise invalid_field("all_namespaces", "`all_namespaces` cannot be combined with `namespace`; remove one")

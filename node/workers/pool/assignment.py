@@ -159,8 +159,9 @@ def choose_isolated(job: WorkerJob, serving: list[Worker], *, can_start_worker: 
     `serving` lists the isolated workers that may receive attempts. A synchronous handler takes any idle one.
 
     An async handler prefers a worker that has run no other namespace, because task logs otherwise omit the lines of
-    the asyncio tasks that it starts. If no such worker is idle, the attempt waits for a new one. It takes the newest
-    idle worker instead if `NAMESPACE_WORKERS` workers are already idle, or if no further worker can be started.
+    the asyncio tasks that it starts. Such a task may also serve other attempts, so its lines could reveal the data of
+    an earlier namespace (see `attempt_link`). If no such worker is idle, the attempt waits for a new one. It takes the
+    newest idle worker instead if `NAMESPACE_WORKERS` workers are already idle, or if no further worker can be started.
     """
     idle = [worker for worker in serving if not worker.jobs and not worker.stopping]
     for worker in idle:

@@ -229,7 +229,7 @@ class StepWatch:
             link.step_interruptions[step.context] = interruption
         # Only an isolated worker handles SIGURG, with which its main thread is interrupted. The search for the step's
         # threads skips `_blocked_threads`, in which workflow bodies are waiting in a synchronous call.
-        interruption.try_from_outside(signals_main_thread=self._mode.isolated, ignored=self._blocked_threads)
+        interruption.try_interrupt(signals_main_thread=self._mode.isolated, ignored=self._blocked_threads)
         if self._is_loop_blocked:
             interruption.try_child_task(self._loop.thread)
 

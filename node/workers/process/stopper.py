@@ -143,7 +143,7 @@ class AttemptStopper:
         if link.interruption is None:
             announce = partial(self.attempts.announce_interruption, active)
             link.interruption = Interruption(active.context, announce, link.greenlet)
-        link.interruption.try_from_outside(signals_main_thread=self.mode.isolated, ignored=self.blocked_threads)
+        link.interruption.try_interrupt(signals_main_thread=self.mode.isolated, ignored=self.blocked_threads)
         if self.heartbeat.is_loop_blocked:
             link.interruption.try_child_task(self.loop.thread)
 

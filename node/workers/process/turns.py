@@ -1,11 +1,12 @@
 """Decides which thread may be in the execution of a workflow.
 
-The thread that is in an execution has its *turn*. The function's own thread normally has it. While the function waits,
-the thread that has just finished a step may borrow the turn to write the step's outcome, which saves a thread switch.
+Here, the *turn* is a lock: the exclusive right to be in an execution. The function's own thread holds it during each
+run of the body, which is also called a turn. While the function waits, the thread that has just finished a step may
+*borrow* the turn to write the step's outcome, which saves a thread switch.
 
 Invariants:
 - At most one thread has the turn.
-- After `wake`, some thread calls `begin`, or the function's thread continues from `block`.
+- After `wake`, some thread calls `begin`, or the function's thread continues from `WorkflowHost.block`.
 """
 
 import enum
@@ -58,7 +59,7 @@ class Turn:
             self.state = TurnState.IDLE
             return self._wake() if self._has_unseen_event else Wakeup.NOTHING
 
-    def block(self) -> bool:
+    def release_to_block(self) -> bool:
         """Give up the turn and return True, after which the caller must block its thread. This method does not wait.
 
         If an event has already arrived, keep the turn and return False.

@@ -276,7 +276,7 @@ class WorkflowHost:
             log.error("Workflow %s (%s) does not end after its eviction\n%s", context.handler, context.task, stack)
             self._interruption = Interruption(context, greenlet=greenlet)
         if may_interrupt and not context.notifier.is_interrupted:
-            self._interruption.try_from_outside(signals_main_thread=False, ignored=blocked)
+            self._interruption.try_interrupt(signals_main_thread=False, ignored=blocked)
         return True
 
     def find_busy_task(self) -> "asyncio.Task[Any] | None":
@@ -337,8 +337,10 @@ class WorkflowHost:
         Only the thread that holds `_turn` may be in the execution. This thread gives it up, and holds it again when the
         method returns. Meanwhile, the thread does not count as executing the attempt, interruptions skip it
         (`blocked_threads`), and the workflows that are queued to run go to another thread (`hand_over`).
+
+        `_continue` releases `_unblocked`, on the thread that reports an event (`notify`) or gives back a borrowed turn.
         """
-        if not self._turn.block():
+        if not self._turn.release_to_block():
             return  # An event has already arrived.
         thread = threading.get_ident()
         self._attempts.leave(self._activity_id)

@@ -94,7 +94,10 @@ class RunAttempt(_Message):
 
 
 class SetThreadLimit(_Message):
-    """Set how many synchronous attempts the worker may run at once, and how many steps of async workflows."""
+    """Set how many synchronous attempts the worker may run at once (`limit`).
+
+    `step_limit` covers those attempts and the synchronous steps of async workflows together.
+    """
 
     limit: int
     step_limit: int = 1

@@ -130,7 +130,7 @@ class AsyncBarrier(AsyncResource):
         ttl_s = self._spec.ttl_s
         timeout_s = self._timeout_s if timeout_s is None else timeout_s
         get_session = partial(self._core.sessions.get, ttl_s, namespace=self._spec.namespace)
-        session = await self._transport.outlast_outage(get_session, timeout_s)
+        session = await self._transport.retry_during_outage(get_session, timeout_s)
         participation = SessionResource(session)
         session.attach(participation)
         body = {"party": party, "session": session.id, **self._spec.options}
@@ -160,7 +160,7 @@ class AsyncBarrier(AsyncResource):
         while True:
             wait_s = min(LONG_POLL_S, max(MIN_POLL_S, deadline - self._backend.now()))
             post = partial(self._post, endpoint, {**body, "timeout": timeout_s}, key, wait_s)
-            response = await self._transport.outlast_outage(post, deadline - self._backend.now())
+            response = await self._transport.retry_during_outage(post, deadline - self._backend.now())
             if response.status != HTTPStatus.ACCEPTED:  # That status means that the party is still waiting.
                 return endpoint.decode(response.body)
 

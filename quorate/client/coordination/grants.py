@@ -46,7 +46,7 @@ class GrantBase:
         """
         acquisition = self._acquisition
         # A lock that an operator has revoked has ended, but the cluster keeps it for this holder until `held_until`.
-        is_gone = acquisition.has_ended and not acquisition.awaits_release
+        is_gone = acquisition.has_ended and not acquisition.is_revoked_unreleased
         return 0.0 if is_gone else min(acquisition.session.trusted_until, acquisition.held_until)
 
     @property

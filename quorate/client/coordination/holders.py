@@ -50,7 +50,7 @@ async def watch_holders(
     read_holders = partial(transport.send, build_request(locks_api.GET, name, query=spec.query))
     holders: Holders | None = None
     while True:
-        response = await transport.outlast_outage(read_holders)
+        response = await transport.retry_during_outage(read_holders)
         previous = holders
         holders = tuple(locks_api.GET.decode(response.body).holders)
         if previous is None or _summarize(holders) != _summarize(previous):

@@ -162,7 +162,8 @@ class AsyncBulk(AsyncResource):
         """Allow the matching held tasks to run, as `client.ready` does for one task.
 
         Args:
-            accept: As for `client.ready`. It limits the action to diverged workflows.
+            accept: The name of a step or task. It limits the action to diverged workflows, which then continue although
+                they now pass other arguments to their recorded calls of that name.
             **filters: See `BulkFilters`.
 
         Returns:

@@ -45,7 +45,7 @@ class Acquisition(SessionResource):
         super().__init__(session)
         self.spec = spec
         self.owner = owner
-        self.slots = spec.slots(owner, self.key)
+        self.tickets = spec.tickets(owner, self.key)
         """The identifiers under which the cluster lists this request as a holder or waiter, one for each lock name."""
         self.held_until = float("inf")
         """The `Backend.lease_time` at which a turn in a token ring or a revoked lock ends, despite keepalives."""
@@ -71,22 +71,22 @@ class Acquisition(SessionResource):
         self.was_released = False
         self.was_lost = False
         """Whether the lock was lost, or its lease was no longer certain, before the holder released it."""
-        self.awaits_release = False
+        self.is_revoked_unreleased = False
         """Whether an operator has revoked the lock, and the cluster waits for this client to release it."""
 
     def end(self) -> None:
         self.has_ended = True
-        self.awaits_release = False
+        self.is_revoked_unreleased = False
         self.settle(session_ended_error())
 
     def revoke(self) -> None:
         """Record that an operator has forced the release of the lock, and fail a pending `acquire` call.
 
         The holder must stop, so the lock counts as lost at once. But the cluster admits the next waiter only when this
-        client has released the lock or its lease has ended, so `awaits_release` makes `release` still send its request.
+        client has released the lock or its lease has ended, so `release` must still send its request.
         """
         self.has_ended = True
-        self.awaits_release = True
+        self.is_revoked_unreleased = True
         # Later keepalives still extend the session's lease, but must not extend that of this lock.
         self.held_until = min(self.held_until, self.session.trusted_until)
         self.settle(self._revoked_error())
@@ -123,8 +123,8 @@ class Acquisition(SessionResource):
                 self.held_until = self._not_held_at + safe_lease_s(self._hold_s)
             # The lease may have run out if this process was frozen after it got the lock. If so, renew it, and keep
             # trying through an outage until the deadline.
-            await self.session.transport.outlast_outage(self.session.ensure_trusted, self.remaining_s)
-            if self.awaits_release:  # An operator has revoked the lock since it was granted.
+            await self.session.transport.retry_during_outage(self.session.ensure_valid_lease, self.remaining_s)
+            if self.is_revoked_unreleased:  # An operator has revoked the lock since it was granted.
                 raise self._revoked_error()
         except BaseException as error:
             self._abandon(error)
@@ -133,9 +133,9 @@ class Acquisition(SessionResource):
     def _abandon(self, error: BaseException) -> None:
         """End the acquisition after an error, and withdraw its request if the cluster may still have it."""
         # Only a definite refusal shows that the cluster has no record of the request. After any other error, the
-        # request is in doubt. A revoked lock (`awaits_release`) also stays in the cluster until it is released.
+        # request is in doubt. A revoked lock also stays in the cluster until it is released.
         is_refused = isinstance(error, RequestRejectedError) and error.status in REFUSAL_STATUSES
-        may_be_queued = self.awaits_release or not is_refused
+        may_be_queued = self.is_revoked_unreleased or not is_refused
         self.end()
         self.session.detach(self)
         if may_be_queued:
@@ -209,7 +209,7 @@ class Acquisition(SessionResource):
         self.was_released = True
         confirmations: list[bool] = []  # For each lock name, whether the cluster has confirmed the release.
         # An acquisition that has ended needs no request, unless it was revoked and the cluster waits for the release.
-        if not self.has_ended or self.awaits_release:
+        if not self.has_ended or self.is_revoked_unreleased:
             releases = [partial(self._release, name, fence) for name, fence in self.fences.items()]
             try:
                 confirmations = await self._backend.gather(releases)
@@ -249,12 +249,12 @@ async def acquire(sessions: SessionPool, spec: LockSpec, owner: str, wait_s: flo
     deadline = sessions.backend.lease_time() + (MAX_QUEUE_WAIT_S if wait_s is None else wait_s)
     has_changed_shard = False
     # A lock is reentrant only within one session, so the pool prefers a session in which `owner` already holds it.
-    # The pool finds that session by `slots`, which pair each lock name with `owner`. The idempotency key is left empty,
-    # because only the slots of a semaphore include it, and a semaphore is not reentrant.
-    slots = spec.slots(owner, key="")
-    get_session = partial(sessions.get, spec.ttl_s, spec.renew_interval_s, slots, spec.namespace)
+    # The pool finds that session by `tickets`, which pair each lock name with `owner`. The idempotency key is left
+    # empty, because only the tickets of a semaphore include it, and a semaphore is not reentrant.
+    tickets = spec.tickets(owner, key="")
+    get_session = partial(sessions.get, spec.ttl_s, spec.renew_interval_s, tickets, spec.namespace)
     while True:
-        session = await sessions.transport.outlast_outage(get_session, deadline - sessions.backend.lease_time())
+        session = await sessions.transport.retry_during_outage(get_session, deadline - sessions.backend.lease_time())
         acquisition = Acquisition(session, spec, owner)
         try:
             await acquisition.acquire(deadline)

@@ -27,7 +27,7 @@ from quorate.api.sessions import SessionInfo, SessionRequest
 from quorate.client.protocol.filters import DEFAULT_NAMESPACE
 from quorate.client.protocol.messages import RequestOptions, build_request
 from quorate.client.sessions.batcher import AcquireBatcher
-from quorate.client.sessions.specs import LockSpec, Slot
+from quorate.client.sessions.specs import LockSpec, TicketKey
 from quorate.client.transport.backend import BackgroundTask
 from quorate.client.transport.http import HttpTransport
 from quorate.errors import NotFoundError, QuorateError, RequestRejectedError
@@ -52,7 +52,7 @@ class SessionResource:
         self.key = session.transport.backend.random_token(16)
         """Identifies the resource in its session. For a lock request, it is also the idempotency key."""
         self.session = session
-        self.slots: Sequence[Slot] = ()
+        self.tickets: Sequence[TicketKey] = ()
         """Identifies the cluster's ticket for each requested lock. Empty if the resource is not a lock."""
         self.fences: dict[str, int] = {}
         """Fencing tokens by lock name. Empty unless locks are held."""
@@ -100,10 +100,10 @@ class KeepaliveSession:
         self._key = self._backend.random_token(16)
         """The idempotency key of the request that opens the session, so that a retry does not open a second one."""
         self._resources: dict[str, SessionResource] = {}
-        self._requested_slots: Counter[Slot] = Counter()
-        """How many of this session's lock requests refer to each holder or waiter record (`Slot`) in the cluster."""
-        self._held_slots: Counter[Slot] = Counter()
-        """Like `_requested_slots`, for the requests that have been granted."""
+        self._held_or_pending_tickets: Counter[TicketKey] = Counter()
+        """How many of this session's granted or pending lock requests refer to each ticket in the cluster."""
+        self._held_tickets: Counter[TicketKey] = Counter()
+        """Like `_held_or_pending_tickets`, but only for the requests that have been granted."""
         self.unreleased: set[str] = set()
         """The keys of the locks whose release has failed.
 
@@ -146,8 +146,8 @@ class KeepaliveSession:
         shard = router.shard_of(namespace)
         return bool(shard) and shard == router.shard_of(self._namespace, self.id)
 
-    def holds_any(self, slots: Sequence[Slot]) -> bool:
-        return any(slot in self._held_slots for slot in slots)
+    def holds_any(self, tickets: Sequence[TicketKey]) -> bool:
+        return any(ticket in self._held_tickets for ticket in tickets)
 
     async def wait_for_response(self) -> None:
         """Wait until the request that is opening or renewing the session, if there is one, has ended."""
@@ -160,29 +160,29 @@ class KeepaliveSession:
         A pending request may or may not have reached the cluster, so the count can be anything from the number of held
         locks to the number of held and requested ones.
         """
-        return len(self._held_slots) <= acquisition_count <= len(self._requested_slots)
+        return len(self._held_tickets) <= acquisition_count <= len(self._held_or_pending_tickets)
 
     def attach(self, resource: SessionResource) -> None:
         """Register a resource, which keeps the session open until it is detached."""
         self._resources[resource.key] = resource
-        self._requested_slots.update(resource.slots)
+        self._held_or_pending_tickets.update(resource.tickets)
 
     def mark_held(self, resource: SessionResource) -> None:
         """Count the locks of a resource as held, unless it was detached in the meantime."""
         if resource.key in self._resources:
-            self._held_slots.update(resource.slots)
+            self._held_tickets.update(resource.tickets)
 
     def detach(self, resource: SessionResource) -> None:
         """Forget a resource, and undo what `attach` and `mark_held` have counted for it."""
         if self._resources.pop(resource.key, None) is None:
             return
-        _decrement(self._requested_slots, resource.slots)
+        _decrement(self._held_or_pending_tickets, resource.tickets)
         if resource.fences:
-            _decrement(self._held_slots, resource.slots)
+            _decrement(self._held_tickets, resource.tickets)
         if not self._resources:
             self._idle_since = self._backend.lease_time()
 
-    async def ensure_trusted(self) -> None:
+    async def ensure_valid_lease(self) -> None:
         """Open or renew the session until its lease is valid. Raise `NotFoundError` if the session has ended.
 
         If a release has failed (`unreleased`), the session is renewed even with a valid lease, because `_renew` repeats
@@ -255,8 +255,8 @@ class KeepaliveSession:
         self.has_ended = True
         resources = self._resources
         self._resources = {}
-        self._requested_slots.clear()
-        self._held_slots.clear()
+        self._held_or_pending_tickets.clear()
+        self._held_tickets.clear()
         for resource in resources.values():
             resource.end()
 
@@ -321,7 +321,7 @@ class KeepaliveSession:
         for key in info.revoked:
             if key in self._resources:
                 self._resources[key].revoke()
-        if info.acquisition_count < len(self._held_slots):
+        if info.acquisition_count < len(self._held_tickets):
             await self._reconcile()  # The new lease must not cover a lock that is gone.
         self.trusted_until = max(self.trusted_until, sent_at + safe_lease_s(self.ttl_s))
         return info.acquisition_count
@@ -352,12 +352,12 @@ class KeepaliveSession:
                     await withdraw(self, spec, entry.owner, key)
 
 
-def _decrement(counts: Counter[Slot], slots: Sequence[Slot]) -> None:
-    """Decrease the count of each slot, and remove it at zero so that `len` counts only the slots in use."""
-    for slot in slots:
-        counts[slot] -= 1
-        if not counts[slot]:
-            del counts[slot]
+def _decrement(counts: Counter[TicketKey], tickets: Sequence[TicketKey]) -> None:
+    """Decrease the count of each ticket, and remove it at zero so that `len` counts only the tickets in use."""
+    for ticket in tickets:
+        counts[ticket] -= 1
+        if not counts[ticket]:
+            del counts[ticket]
 
 
 def session_ended_error() -> NotFoundError:
@@ -386,12 +386,12 @@ class SessionPool:
         self,
         ttl_s: float,
         renew_interval_s: float | None = None,
-        slots: Sequence[Slot] = (),
+        tickets: Sequence[TicketKey] = (),
         namespace: str = DEFAULT_NAMESPACE,
     ) -> KeepaliveSession:
         """Return a session with a valid lease, in the shard of `namespace`.
 
-        If a session already holds one of the requested locks (`slots`), return it even if its TTL differs, because a
+        If a session already holds one of the requested locks (`tickets`), return it even if its TTL differs, because a
         lock is reentrant only within one session.
         """
         if renew_interval_s is None:
@@ -403,14 +403,14 @@ class SessionPool:
                 async with self.backend.timeout(FIRST_RESPONSE_S):
                     await self._sessions[-1].wait_for_response()
         while True:
-            holders = (session for session in self._sessions if session.holds_any(slots))
+            holders = (session for session in self._sessions if session.holds_any(tickets))
             matching = (session for session in self._sessions if session.serves(namespace, ttl_s, renew_interval_s))
             session = next(holders, None) or next(matching, None)
             if session is None:
                 session = KeepaliveSession(self.transport, ttl_s, renew_interval_s, namespace)
                 self._sessions = [*(other for other in self._sessions if not other.has_ended), session]
             try:
-                await session.ensure_trusted()
+                await session.ensure_valid_lease()
             except NotFoundError:
                 if not session.has_ended:
                     raise

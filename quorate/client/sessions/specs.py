@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.scheduling.model.limits import PrimitiveKind
 
-Slot = tuple[str, ...]
+TicketKey = tuple[str, ...]
 """Identifies the cluster's record of one holder or waiter of a lock. Reentrant acquisitions share one record."""
 
 
@@ -42,11 +42,11 @@ class LockSpec(NamedTuple):
         """The query parameters that select this kind of lock and its namespace."""
         return {"namespace": self.namespace, "kind": self.kind}
 
-    def slots(self, owner: str, key: str) -> list[Slot]:
-        """Return the slots in which the cluster records a request as a holder or waiter, one for each lock name.
+    def tickets(self, owner: str, key: str) -> list[TicketKey]:
+        """Return the key of the ticket that records a request as a holder or waiter, one for each lock name.
 
-        If an owner acquires a lock again while holding it, both requests share a slot. Semaphores are not reentrant, so
-        their slots also include `key`, the idempotency key of the request.
+        If an owner acquires a lock again while holding it, both requests share a ticket. Semaphores are not reentrant,
+        so their tickets also include `key`, the idempotency key of the request.
         """
         discriminator = key if self.kind == "semaphore" else ""
         return [(self.kind, self.namespace, name, owner, discriminator) for name in self.names]

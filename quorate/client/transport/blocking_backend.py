@@ -85,7 +85,8 @@ def start_thread(function: Callable[[], None]) -> None:
     stores the current thread starter and lock class in the thread-local `_unpatched`. The threads and locks that it
     creates are therefore native too, even if gevent has patched the process in the meantime.
     """
-    # Under gevent, a `threading.Thread` survives a fork and prints a traceback when it ends in the child.
+    # This uses `_thread` instead of `threading`, because under gevent a `threading.Thread` survives a fork and prints
+    # a traceback when it ends in the child.
     start = getattr(_unpatched, "start", _thread.start_new_thread)
     lock_class = getattr(_unpatched, "lock_class", threading.Lock)
     if not isinstance(start, BuiltinFunctionType):  # gevent has patched it to start a greenlet.

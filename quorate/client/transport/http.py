@@ -137,7 +137,7 @@ class HttpTransport:
             self.backend.notify(partial(logging.getLogger("quorate").warning, message, str(error)))
         await self.backend.sleep(REOPEN_PAUSE_S)
 
-    async def outlast_outage(self, operation: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
+    async def retry_during_outage(self, operation: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
         """Call an idempotent operation, and repeat it while it fails because the cluster is unavailable.
 
         Any other error is raised at once. The error of an outage is raised once `timeout_s` has passed, which does not

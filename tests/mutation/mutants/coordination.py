@@ -4,7 +4,13 @@ import msgspec
 
 from quorate.consensus.fsm import idempotency
 from quorate.consensus.fsm.coordination import barriers, locks, votes, wait_queues
-from quorate.consensus.fsm.records.coordination import Address, BarrierArrival, BarrierGeneration, LockTicket, Primitive
+from quorate.consensus.fsm.records.coordination import (
+    BarrierArrival,
+    BarrierGeneration,
+    LockTicket,
+    Primitive,
+    PrimitiveKey,
+)
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.intake import keepalive
 from quorate.consensus.protocol.commands import Applied, Rejection, Release
@@ -56,7 +62,7 @@ def release_without_fence_check(patch: Patcher) -> None:
 def grant_locks_in_lifo_order(patch: Patcher) -> None:
     """Grant a lock to the newest waiter instead of the oldest."""
 
-    def last_waiter(store: Store, address: Address) -> LockTicket | None:
+    def last_waiter(store: Store, address: PrimitiveKey) -> LockTicket | None:
         waiters, primitive = store.locks.index.waiters.get(address), store.locks.primitives.records.get(address)
         if waiters is None or primitive is None or primitive.delayed_until:
             return None

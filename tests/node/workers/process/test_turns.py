@@ -51,7 +51,7 @@ def end(turn: Turn, threads: Threads) -> Threads:
 
 
 def block(turn: Turn, threads: Threads) -> Threads:
-    return replace(threads, function="blocked") if turn.block() else replace(threads, has_event=False)
+    return replace(threads, function="blocked") if turn.release_to_block() else replace(threads, has_event=False)
 
 
 def borrow(turn: Turn, threads: Threads) -> Threads:
@@ -103,7 +103,7 @@ def test_no_order_of_calls_loses_an_event_or_gives_two_threads_the_turn() -> Non
     assert explore(Turn) == set(TurnState)
 
 
-@pytest.mark.parametrize("method", ["end", "block", "give_back"])
+@pytest.mark.parametrize("method", ["end", "release_to_block", "give_back"])
 def test_model_detects_a_method_that_forgets_an_event(method: str) -> None:
     def forget(turn: Turn, **options: bool) -> object:
         turn.begin()

@@ -79,7 +79,7 @@ async def test_client_counts_session_ttl_from_the_time_it_sent_the_request(
     A client that counted the TTL from the response's arrival would still rely on its session after it had expired.
     """
     peer.latencies_s = [3.0]
-    await keepalive.ensure_trusted()
+    await keepalive.ensure_valid_lease()
     assert keepalive.trusted_until == pytest.approx(1_000 + TTL_S * 0.95)
     await keepalive.close()
 
@@ -88,7 +88,7 @@ async def test_client_renews_new_session_before_use_if_creating_it_took_nearly_t
     peer: SlowPeer, keepalive: KeepaliveSession
 ) -> None:
     peer.latencies_s = [9.6, 0.1]
-    await keepalive.ensure_trusted()
+    await keepalive.ensure_valid_lease()
     assert keepalive.is_trusted
     assert [request.path for request in peer.requests] == ["/v1/sessions", "/v1/sessions/s/renew"]
     await keepalive.close()
@@ -101,7 +101,7 @@ async def test_acquired_lock_is_released_if_session_cannot_be_renewed(
 
     The application does not know that it holds the lock, so the client library must release it.
     """
-    await keepalive.ensure_trusted()
+    await keepalive.ensure_valid_lease()
     acquisition = Acquisition(keepalive, lock_spec("lock", ["door"], "default", TTL_S), "me")
 
     async def unreachable(request: ClientRequest) -> ClientResponse:
@@ -120,7 +120,7 @@ async def test_acquired_lock_is_released_if_session_cannot_be_renewed(
 async def test_cancelled_release_continues_in_the_background(
     peer: SlowPeer, keepalive: KeepaliveSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await keepalive.ensure_trusted()
+    await keepalive.ensure_valid_lease()
     acquisition = Acquisition(keepalive, lock_spec("lock", ["door"], "default", TTL_S), "me")
     keepalive.attach(acquisition)
     acquisition.fences = {"door": 7}
@@ -151,7 +151,7 @@ async def test_lock_acquired_while_client_fetches_its_held_locks_is_not_marked_l
 
     The new lock is missing from that list, but the client must not conclude that it has lost the lock.
     """
-    await keepalive.ensure_trusted()
+    await keepalive.ensure_valid_lease()
     acquisition = Acquisition(keepalive, lock_spec("lock", ["door"], "default", TTL_S), "me")
     keepalive.attach(acquisition)
 
