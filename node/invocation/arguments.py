@@ -249,9 +249,9 @@ class _References:
         form, and `needs_annotations` is set. If many references repeat the same results, and the copies exceed
         `REPEATED_MAX_BYTES`, this method raises `BadArguments`.
         """
-        # The budget is one copy of each result plus `REPEATED_MAX_BYTES` for further copies. For an inline result,
-        # `value_size` equals `len`, so its size counts once. For a blob, `len` measures only a short reference, so its
-        # size counts about twice. That allows for bytes that grow when they are encoded as JSON.
+        # The budget is one copy of each result plus `REPEATED_MAX_BYTES` for further copies. The term for a result is
+        # its size plus a margin of `value_size - len`. The margin is 0 for an inline result. For a blob, `len` measures
+        # only a short reference, so the margin is about the blob's size, and allows for bytes that grow as JSON.
         results = self._attempt.results.values()
         left_bytes = REPEATED_MAX_BYTES + sum([2 * value_size(each) - len(each) for each in results])
 

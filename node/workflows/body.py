@@ -919,14 +919,14 @@ class Body:
     def _has_unread(self, signal: SignalDefinition) -> bool:
         """Return whether a signal has an unread value, without converting it. This may block to load the backlog.
 
-        Every read of a signal and every wait for one passes through here, so this also updates the workflow's status.
-        If `signal` is an update, the status describes a wait for it as such. If the workflow has not declared `signal`,
-        the status lists its name as undeclared.
+        Every read of a signal and every wait for one passes through here, so this also notes two facts for the status
+        that the worker reports to the cluster: whether the name belongs to an update, and whether it is undeclared.
         """
         self.check_active()
         if signal._is_update:
             self.replay.messages.mark_as_update_name(signal.name)
-        if signal not in self.handler.declared_signals:  # Once it is reported, peers accept any value for the name.
+        # Peers check signals against the declared types. They lack this signal's type, so they must accept any value.
+        if signal not in self.handler.declared_signals:
             self.execution.report.undeclared_signals[signal.name] = None
         if self.execution.driver.journal.needs_backlog(signal.name):
             with self.outside_body():

@@ -97,7 +97,7 @@ class Branch(asyncio.Task[Any]):
         return self.number
 
     def __await__(self) -> Generator[Any, None, Any]:
-        self._branches.update_state()
+        self._branches.refresh_running_branch()
         return super().__await__()
 
     @property
@@ -277,7 +277,7 @@ class Branches:
         task = asyncio.current_task(self._loop)
         return task if isinstance(task, Branch) else None
 
-    def update_state(self) -> Branch | None:
+    def refresh_running_branch(self) -> Branch | None:
         """Record whether the running branch is still cleaning up, and return it. Return None outside a branch.
 
         Call this whenever a branch is about to wait or to start something, because only the running branch can tell
@@ -289,12 +289,12 @@ class Branches:
         return branch
 
     def raise_if_stop_due(self) -> None:
-        """Raise `CancelledError` in the running branch if an ending has waited for its cleanup, and that is now over.
+        """Raise `CancelledError` in the running branch if a stop is due and the branch is not cleaning up.
 
-        The ending itself acts only when the loop is idle. Until then, the branch could start new work, such as a
-        synchronous step, so this method stops it before it requests a call.
+        An ending acts only when the loop is idle. Until then, the branch could start new work, such as a synchronous
+        step. The body therefore calls this method before the branch requests a call.
         """
-        branch = self.update_state()
+        branch = self.refresh_running_branch()
         if branch is not None and branch.is_stop_due and not branch.is_cleaning_up:
             branch.is_stopped = True
             raise asyncio.CancelledError
@@ -386,20 +386,22 @@ class Branches:
         """Cancel the `targets` for an ending. With `spares_children`, the child tasks that they await keep running.
 
         asyncio passes each cancellation on to the branches that the target awaits. The `guarded` branches ignore that
-        copy, because the ending stops them directly, and a second cancellation would interrupt their cleanup.
+        copy, because a second cancellation would interrupt their cleanup. They are the `targets` and the branches that
+        the ending will stop after their current cleanup.
         `Branch.cancel` reads `self.stopping` to learn from which target a copy comes.
         """
         if not targets:
             return
         self.guarded.update(guarded)
-        # A `TaskGroup` whose owner is already cleaning up would cancel its members and their child tasks anyway, so
-        # those tasks are not spared. This is checked first, because `stop` makes an owner count as cleaning up.
+        # `unspared` has the targets whose child tasks are cancelled despite `spares_children`: the members of a
+        # `TaskGroup` whose owner is already cleaning up, because that group would cancel them anyway. The list is built
+        # before the stops, because `stop` makes an owner count as cleaning up.
         unspared = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
         for branch in targets:
             self.stopping = branch
             branch.stop(spares_children=spares_children)
         self.stopping = None
-        for branch in unspared:
+        for branch in unspared:  # This follows the stops, because `cancel_spared` affects only stopped branches.
             branch.cancel_spared()
 
 

@@ -357,6 +357,9 @@ class Driver:
         The write buffer may need several writes, and `final_records` go with the last one. They are empty if the
         function has returned or restarted. After a return, the last buffered records may instead be left in
         `final_write`, which the cluster commits together with the result.
+
+        If the journal lacks room, this drops the buffered records of calls. After a return or a restart, the first
+        writes report the ignored children.
         """
         buffered = self._write_buffer.records  # This is the buffer itself, so it reflects `drop_call_records` below.
         # `room` is what the journal can still take before it is full. Observations do not count against it.
@@ -370,7 +373,8 @@ class Driver:
             if not self._has_unreported_changes():
                 return Proceed()
         # If the whole buffer fits into one write, that write is the last and includes `final_records`. Otherwise,
-        # `write` leaves them out, and `_finish` calls this method again.
+        # `write` leaves them out, and `_finish` calls this method again. The flag is set before the write is sent,
+        # because this method only returns the write, and `_finish` runs next after it.
         self._has_sent_final_records = self.journal.can_write_all
         # `FinalWrite` accepts only these types. The cancellation of a running child is urgent, and gets its own write.
         accepted = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]

@@ -64,8 +64,7 @@ class _Future(asyncio.Future[Any]):
         return self._number
 
     def __await__(self) -> Generator[Any, None, Any]:
-        # `update_state` returns the branch that is about to wait, and notes whether it still handles a cancellation.
-        branch = self._branches.update_state()
+        branch = self._branches.refresh_running_branch()
         try:
             return (yield from super().__await__())
         except asyncio.CancelledError as error:
@@ -198,13 +197,11 @@ class _Loop:
         return self.waits.describe_idle(self.branches.unfinished)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None, **_: Any) -> Branch:
-        """Start a branch. If its creator is cleaning up, it joins that cleanup, so that an ending does not cancel it.
-
-        `update_state` returns the running branch, if any, and notes whether it is cleaning up, which `add` checks.
-        """
-        creator = self.branches.update_state()
+        """Start a branch. If its creator is cleaning up, the branch joins that cleanup, which protects it."""
+        creator = self.branches.refresh_running_branch()
         branch = self._start_branch(coro, name, context)
         if creator is not None:
+            # `add` protects the branch only if the creator is cleaning up, or was itself started by a cleanup.
             creator.add(branch)
         return branch
 

@@ -142,7 +142,8 @@ def _call(body: Body, context: Context) -> Generator[Wait, None, tuple[Any, Base
         # Clearing the frames closes their open generators now. The garbage collector would run the `finally` blocks
         # of these generators outside the workflow, where a step is an ordinary function and takes effect.
         traceback.clear_frames(exception.__traceback__)
-        # `outcome` is set once the function has started to unwind. Then clear the frames of chained exceptions too.
+        # `outcome` is set once the function has started to unwind. Cleanup code may then have replaced the original
+        # `Unwind` with another exception, so the interrupted frames are reachable only through the exception chain.
         if body.execution.outcome is not None:
             release_frames(exception)
         return None, exception

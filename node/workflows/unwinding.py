@@ -89,8 +89,10 @@ def _raise_at_loop_start(call_offset: int, call_line: int, frame: FrameType, eve
     offset and the line of the call in the `try` block. A line that runs at an earlier offset begins the next iteration.
     """
     # A `while True` loop may jump from its end straight into the `try` block, so that no line runs between the two.
-    # `Unwind` must then be raised at the jump, which Python attributes to a line above the call.
+    # `Unwind` must then be raised at the jump, which Python attributes to a line above the call. That change of line
+    # produces a "line" event for the jump itself.
     is_jumping_back = frame.f_lineno < call_line and dis.opname[frame.f_code.co_code[frame.f_lasti]] == "JUMP_BACKWARD"
-    if event == "line" and (is_jumping_back or frame.f_lasti < call_offset):
+    is_in_next_iteration = frame.f_lasti < call_offset
+    if event == "line" and (is_jumping_back or is_in_next_iteration):
         raise Unwind
     return frame.f_trace

@@ -172,8 +172,9 @@ class RecordedValues:
         """Return the stored form and the size of the reply to the update at a position of the journal.
 
         The large parts of a new reply are written to blob files, up to `REPLY_MAX_BYTES`. The caller must reject a
-        larger reply. If the journal already has the reply, a limit of 0 keeps its files from being written again.
+        larger reply.
         """
+        # No files are written for a value above the limit. A limit of 0 thus skips those of an already recorded reply.
         max_bytes = REPLY_MAX_BYTES if self._replay.messages.find_recorded_reply(position) is None else 0
         return self._dump(data, max_bytes)
 
@@ -241,13 +242,14 @@ class RecordedValues:
         if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
             return value, source
         with contextlib.suppress(DivergenceError):
-            # If a restoration of the original data gives the same value, no converted form is needed.
+            # If a restoration of the original data gives the same value, no converted form is needed. A restoration
+            # undoes the validators' changes, so it can raise `DivergenceError` although the conversion has succeeded.
             restored, has_new_fields = restore_value(codec, data, name, validated=self.validated)
             if not has_new_fields and find_change(value, restored) is None:
                 return value, source
         try:
             with restoring(validated=self.validated):
-                form = convert_named(name, codec.encode, value, True)  # `True` allows references in the value.
+                form = convert_named(name, codec.encode, value, True)  # `True` is `references`, to allow handles.
         except ConversionError as error:
             # The value has no JSON form, as with a secret, so each replay must convert the original data again. That is
             # safe only if a second conversion gives the same value.
@@ -274,8 +276,8 @@ class RecordedValues:
             was_read: Whether an earlier attempt has certainly given the value to the body.
         """
         forms = list(self._find(source))
-        # The original data is the oldest form. An argument or signal that has records is the exception, because its
-        # validators may have changed the data. Its first record is then the oldest form.
+        # A result was validated by the worker that produced it, so its original data is always the oldest form. An
+        # argument or signal is validated here, which may change it. If it has records, the first is the oldest form.
         if source.kind == "result" or not forms:
             forms.insert(0, source)
         *earlier, latest = forms
@@ -285,7 +287,8 @@ class RecordedValues:
 
             Return the value, and whether a field that the data lacks has received its default.
             """
-            # A record without a value stands for the original data, which `load` returns.
+            # A record without a value stands for the original data, which `load` returns. If `is_verifiable` is
+            # false, the converted value had no JSON form to record, so the validators must make their changes again.
             data = load() if observed.value is None else self._store.load(observed.value, parse)
             value, has_new_fields = restore_value(
                 codec, data, subject, is_exact=observed.is_verifiable, validated=self.validated

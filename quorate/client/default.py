@@ -212,6 +212,8 @@ async def _submit_in_thread(client: Client, request: Mapping[str, Any]) -> Handl
 
     def send(run: Run) -> Handle[Any]:
         with runner.core.prepare([request]) as prepared:
+            # `run` is like `runner.run`, but stops the operation if the caller is cancelled. For a single task,
+            # `is_atomic` selects the path on which it can share a request with concurrent calls.
             ids = run(lambda core: core.submit(prepared, is_atomic=True))
         return cast("Handle[Any]", Handle._for_batch(runner, ids, prepared)[0])
 

@@ -506,10 +506,12 @@ class Sender:
         and `_flush` settles the remaining tasks with them.
         """
         if len(batch) > 1:
-            # An unordered lane may send its next batch as soon as a peer has answered for every task. A pipeline must
-            # also wait for the retries, or later tasks would overtake them, so only `_flush` acknowledges its batch.
+            # Acknowledging sends nothing: it only lets the lane send its next batch. An unordered lane may do so once a
+            # peer has answered for every task. An ordered lane (a pipeline) must also wait for the retries, or later
+            # tasks would overtake them, so only `_flush` acknowledges its batch.
             acknowledge = (lambda: None) if lane.is_ordered else partial(self._acknowledge, lane, batch)
             try:
+                # A pipeline is a bulk submission, whose timeout restarts whenever the cluster accepts some tasks.
                 await Batch(self._transport, batch, lane.wait_s, acknowledge, is_bulk=lane.is_ordered).send()
             except QuorateError as error:
                 # A proxy, for example, may reject a request whose tasks it would accept one at a time.

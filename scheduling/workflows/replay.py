@@ -263,6 +263,8 @@ class Replay:
         """Let the code see one entry. An entry that matches no case needs no action beyond being loaded."""
         entry = self.entries[position]
         match event := entry.event:
+            # An `Ended` with `retry_ms` ends only one try of a step. For a requested call, `calls.end` schedules the
+            # next try. For any other call, such an entry matches no case.
             case Ended() if (call := self.calls.by_id.get(event.call)) is not None:
                 if not call.has_fired:  # The first final outcome of a call stands.
                     self.calls.end(call, event, self.cursor)
@@ -282,7 +284,8 @@ class Replay:
                 # One step or a whole attempt has timed out. Mark the steps whose tries this may have ended.
                 self.calls.on_timed_out(event)
             case Retried():
-                # The ended workflow has been retried, so the earlier timeouts of its steps no longer count.
+                # The ended workflow has been retried. The code's clock has now reached the retry, so new timers need no
+                # adjustment for the pause. The earlier timeouts of the steps no longer count.
                 self.timers.on_retry_delivered(entry.at_ms)
                 self.calls.clear_timeouts()
 

@@ -293,7 +293,10 @@ def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequenc
 
     With `charge(order)`, followed by a saga with `undo(refund, order); ship(order)`, a retry would ship a refunded
     order. The code does not say which call a compensation undoes, so the evidence is an argument of the compensation
-    that an earlier call has received or returned, and that the saga's own calls do not explain.
+    that an earlier call has received or returned, and that the saga's own calls do not explain. A call *explains* an
+    argument if it has received that argument too and may have taken effect.
+
+    If the list is not empty, the retry needs an explicit choice (see `RetryPoint.is_safe`).
     """
     # This maps the digest of each such argument to the request count at the start of the last saga that uses it.
     saga_starts: dict[str, int] = {}

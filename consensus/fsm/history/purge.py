@@ -36,7 +36,11 @@ def purge(store: Store, command: PurgeTasks) -> Done:
 
 
 def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
-    """Remove the results and errors of purged tasks from the settled conflicts about them."""
+    """Remove the results and errors of purged tasks from the settled conflicts about them.
+
+    A conflict records a disagreement between a minority partition (the island) and the cluster, with copies of the
+    task's outcomes. The record itself remains. An unsettled conflict is left unchanged.
+    """
     conflicts = store.reconciliation.conflicts
     # Only a settled conflict has an expiry time (`until`).
     settled = [conflict for conflict in conflicts.records.values() if conflict.task in purged and conflict.until]
@@ -44,7 +48,7 @@ def _clear_conflicts(store: Store, purged: set[TaskId]) -> None:
         with conflicts.edit(conflict):
             # `island` and `cluster` are the task's outcomes on the two sides of the partition.
             conflict.island = replace(conflict.island, result=None, error=None)
-            conflict.cluster = None
+            conflict.cluster = None  # None means that the task was purged.
             conflict.detail = ""
 
 

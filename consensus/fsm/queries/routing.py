@@ -89,12 +89,12 @@ class ArgumentRouter:
         """Return whether `peer` rejects the arguments of a new task, and another live peer accepts them.
 
         A peer in a minority partition asks this before it runs a task itself. Each peer is judged by the oldest version
-        of the handler that it has.
+        of the handler that it has, which is the one that runs unless a rollout selects another.
         """
         if not self.is_mixed(handler):  # All peers and versions have the same signature.
             return False
         record = self._store.handlers.records[handler]
-        # The empty version selects the oldest one.
+        # The argument "" is the version, and stands for the oldest one (see `Declaration.of_version`).
         accepts = {item.peer: _accepts(record.declaration_on(item.peer), "", args) for item in self._serving(handler)}
         return not accepts.get(peer, True) and any(accepts.values())
 

@@ -169,10 +169,10 @@ def set_priority(store: Store, command: SetPriority) -> None:
         # The offset comes from a priority plugin. Replace it too, but do not create `options` just to store None.
         if task.options is not None or offset_ms is not None:
             task.options = replace(task.options or TaskOptions(), priority_offset_ms=offset_ms)
-        update_boost(store, task)
+        update_boost(store, task)  # The boost is how far dependents, a deadline or failures move it ahead in its queue.
     record_event(store, task, "prioritized", str(command.priority))
-    # The dependencies inherit a higher priority at once. `propagate_urgency` does not recurse into newly submitted
-    # tasks, so it is given a sequence number that no task has reached.
+    # The dependencies inherit the task's urgency (its priority and deadline) at once. `propagate_urgency` recurses only
+    # into tasks below `first_new_seq`. This command submits no task, so it passes a number above those of all tasks.
     first_new_seq = store.now.seq + 1
     propagate_urgency(store, [task], first_new_seq)
     # If the priority was lowered, the inherited priorities are recomputed at the end of the log entry.

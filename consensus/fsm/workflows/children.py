@@ -96,13 +96,19 @@ def withhold_outcome(store: Store, task: TaskId, call: tuple[TaskId, Ended]) -> 
 
 
 def _forget_abandoned(store: Store, abandoned: AbandonedChildren, child: TaskId) -> tuple[TaskId, Ended] | None:
-    """Note that a child has stopped. If it was the last one, return the withheld outcome of its workflow."""
+    """Note that an abandoned child of the ended workflow `abandoned.parent` has stopped.
+
+    After the last child, return the ID of the workflow that waits for `abandoned.parent`, if any, and the outcome of
+    `abandoned.parent` that was withheld from it.
+    """
     store.workflows.abandoned.touch(abandoned.parent)
-    store.throttle_index.suspect(abandoned.parent)  # Its remaining children may all be part of a deadlock.
+    # The parent keeps its throttle until its children stop. This child may have been the last that could progress,
+    # while the others wait for that throttle, so check for a deadlock.
+    store.throttle_index.suspect(abandoned.parent)
     abandoned.children = [each for each in abandoned.children if each != child]
     if abandoned.children:
         return None
-    # `withhold_outcome` has stored the outcome in `call`, together with the ID of the workflow that waits for it.
+    # `call` is None unless `withhold_outcome` has set it.
     return store.workflows.abandoned.drop(abandoned.parent).call
 
 

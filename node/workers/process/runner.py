@@ -379,6 +379,7 @@ class AttemptRunner:
         outcome = copy_variables(self._variables).run(invoke_handler, active.handler, active.context, run_on_loop)
         ran_ms = (time.monotonic() - active.context.started_at) * 1000
         cpu_ms = (time.thread_time() - cpu_before_s) * 1000
+        # If other attempts are queued, `batch` leaves the message to the writer thread, which sends several together.
         self._attempts.finish(AttemptFinished(active.slot, outcome, ran_ms, cpu_ms), batch=self._threads.has_queued)
         # `enter_call` has recorded this thread as an activity, which ends here.
         self._attempts.leave(active.link.activity_id)

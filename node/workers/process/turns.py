@@ -94,10 +94,11 @@ class Turn:
         If a thread already has the turn, only note the event, so that the holder handles it.
         """
         if self.state is TurnState.IDLE:
-            wakeup = Wakeup.QUEUE
+            wakeup = Wakeup.QUEUE  # The function waits without a thread, so it needs one.
         elif self.state is TurnState.BLOCKED:
-            wakeup = Wakeup.UNBLOCK
+            wakeup = Wakeup.UNBLOCK  # The function waits on its own thread, which can continue.
         else:
+            # The turn is in use or borrowed. The holder checks this flag when it gives the turn up.
             self._has_unseen_event = True
             return Wakeup.NOTHING
         self.state = TurnState.RUNNING

@@ -307,7 +307,10 @@ class WorkflowHost:
             self._unblocked.release()
 
     def _take_turn(self) -> None:
-        """Run the function on the calling thread until it awaits or ends."""
+        """Run the function on the calling thread until it awaits or ends.
+
+        If the function has ended or was abandoned, this skips `_turn.end()`, so that no event can queue another turn.
+        """
         self._turn.begin()
         self._activity_id = self._attempts.enter_body(self._active)
         if self._activity_id == ABANDONED:
