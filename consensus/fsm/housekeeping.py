@@ -66,8 +66,8 @@ class Housekeeper:
         """
         store = self._store
         # Most entries have no housekeeping, so this is a fast path. The jobs with `is_tracked` often have timers for
-        # later in their queues, and none of those timers is due before `quiet_until`. `_untracked` holds the queues of
-        # the other jobs, which have no work if their queues are empty.
+        # later in their queues, and none of those timers is due before `quiet_until`. The other jobs have no work if
+        # their queues are empty.
         is_quiet = store.now.elapsed < store.timers.quiet_until
         if is_quiet and not any(self._untracked):
             return
@@ -89,7 +89,7 @@ class Housekeeper:
         """
         monotonic_ms: int | None = None
         scheduling_ms: int | None = None
-        for job, queue in compress(self._jobs, self._queues):  # This skips the jobs whose queues are empty.
+        for job, queue in compress(self._jobs, self._queues):
             due_ms = (job.idle_due or job.due)(self._store, queue[0])
             if due_ms is None:
                 continue
@@ -146,7 +146,7 @@ def _drop_from(table: str) -> Step:
 
 
 def _remove_recent(queue: str, due: Due, step: Step) -> Job:
-    """Return a job that removes the records of recently ended tasks, such as tombstones, from the replicated state.
+    """Return a job that removes what the history also has, such as tombstones, from the replicated state.
 
     The arguments are fields of `Job`. The removal is not urgent. It happens with the first log entry after the time
     that `due` returns, but an idle leader waits longer before it appends an entry only for that.

@@ -65,7 +65,7 @@ class StateMachine:
 
     def __init__(self, store: Store | None = None) -> None:  # noqa: PLR0915 - one statement for each query
         store = self._store = store or Store()
-        store.rehash()  # Bring the hash of the state up to date.
+        store.rehash()
         self._dedup = ProposalDedup(store)
         self._housekeeper = Housekeeper(store)
         self._snapshot: IncrementalSnapshot | None = None
@@ -294,8 +294,8 @@ class StateMachine:
         store = self._store
         unfinished = len(self.tasks) + len(store.staging.tasks.records)
         records = TASK_RECORD_BYTES * (unfinished + len(self.tombstones) + len(store.workflows.updates.records))
-        # `live_bytes` is the data of tasks, workflows, locks and barriers. `recent_bytes` is what the replicated state
-        # still holds of finished tasks. The two overlap, for example in the tombstones, so only the larger one counts.
+        # `live_bytes` is the data of tasks, workflows, locks and votes. `recent_bytes` is what the replicated state
+        # still holds of the history. Both include the tombstones and the copies of archives, so only the larger counts.
         payload = max(store.live_bytes, store.history.recent_bytes)
         return records + payload + self.kv_bytes + self.checkpoint_bytes
 

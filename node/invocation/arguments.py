@@ -117,7 +117,7 @@ def restore_value(
     """Convert JSON data that validators have accepted before, so that they cannot reject it now.
 
     The validators still run, but their objections are ignored. With `is_exact`, their changes are undone too.
-    `validated` collects hashes of the accepted values, so that a workflow can later pass those values on or return them
+    `validated` collects digests of the accepted values, so that a workflow can later pass them on or return them
     without a new validation. `subject` names the data in an error message.
 
     Returns:
@@ -220,7 +220,7 @@ def _decode_results(attempt: Attempt, values: ValueStore, find_handler: HandlerF
     typed: dict[str, Any] = {}
     for task, (name, version) in attempt.producers.items():
         if task in attempt.results and (producer := find_handler(name, version)) is not None:
-            # The result may not fit the annotation, because other code of the dependency's handler may have returned
+            # The result may not fit the annotation, because another version of the producer's code may have returned
             # it. Such a result is left out, so that it is used in its stored JSON form.
             with contextlib.suppress(ConversionError):
                 typed[task] = producer.converter.decode_result(values.load(attempt.results[task]))

@@ -211,7 +211,7 @@ async def invoke_async_handler(handler: Handler, context: Context) -> AttemptOut
     """Run an `async def` handler in the current asyncio task, which a request to stop cancels.
 
     User code may cancel that task too, for example when another handler cancels `asyncio.all_tasks()`. The attempt is
-    then returned, if possible, to run alone in a worker.
+    then requeued, if possible, to run with fewer neighbours.
     """
     token = set_current(context)
     call = _Call(handler, context)

@@ -361,7 +361,7 @@ class Body:
         if self.has_ended:
             raise asyncio.CancelledError  # The caller is a branch that has outlived the workflow's function.
         if self.execution.outcome is not None:  # The function is unwinding, and its cleanup must record nothing.
-            self.execution.unwind(self.execution.outcome)  # This raises `Unwind` again.
+            self.execution.unwind(self.execution.outcome)
 
     def require_sync(self, operation: str, advice: str) -> None:
         """Like `check_active`, but also reject a blocking operation in an async body."""
@@ -382,7 +382,6 @@ class Body:
         self._polls.clear()  # The function really waits, so its earlier polls were no busy wait.
         self.is_blocking = is_blocking
         with self.outside_body():
-            # Detect a divergence in the random values or error attributes that the function has read.
             self.check_reads()
             while (wait := self.execution.work()) is not None:
                 if not is_blocking:
@@ -438,8 +437,7 @@ class Body:
         The cluster tries the workflow again for a while, and then holds it. A deadlock is held at once.
         """
         # Unchanged code can diverge too. A branch may be stuck at a global `asyncio.Lock` that was free in an earlier
-        # attempt, and so omit its recorded calls. That deadlock is the real cause, so it is reported instead. With
-        # `is_idle=False`, only a wait for a lock, event or queue that the body has not created counts as a deadlock.
+        # attempt, and so omit its recorded calls. That deadlock is the real cause, so it is reported instead.
         if self.loop is not None:
             wait_for_global_object = self.loop.describe_deadlock(is_idle=False)
             if wait_for_global_object:
@@ -450,7 +448,7 @@ class Body:
         """Hold the workflow if asyncio has raised `error` because the body awaited an object of another event loop.
 
         The error depends on the process and not on the journal, so it must cause no failure and no compensation. The
-        wait is reported as a deadlock instead. Only an async body has a `loop`.
+        wait is reported as a deadlock instead.
         """
         if self.loop is not None and (deadlock := describe_rejected_wait(error)):
             self._hold_deadlocked(deadlock)
@@ -466,7 +464,6 @@ class Body:
         # A lookup or signal fails only by a rejection, so the body gets the error that a client would get.
         if call.record.kind in ("find", "send"):
             return restore_rejection(call, error)
-        # A new release may word the error differently, but a replay must see the text that the body first saw.
         fields = self._keep_first_wording(call, error).to_fields()
         if not self.handler.name.startswith("builtin."):  # A ready-made workflow treats all errors alike.
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
@@ -596,10 +593,8 @@ class Body:
     def _start_timer(self, due_ms: int) -> Call:
         """Request a timer. It belongs to the open sagas, so a retry that runs one of them again discards it."""
         self.check_active()
-        self.check_awaited()  # This raises `TypeError` if the body has discarded an earlier call without `await`.
-        # If the body is handling an exception that later fails the workflow, a manual retry must be able to tell that
-        # the timer was only a reaction to that exception. The note in the exception tells it that. The result is
-        # discarded, because a retry counts every timer after the error as a reaction, without `Call.handles_error`.
+        self.check_awaited()
+        # A manual retry counts every timer after the error as a reaction, so a timer needs no `Call.handles_error`.
         self._note_handled_error()
         timer = self.replay.calls.start_timer(due_ms, find_source_line())
         for saga in SAGAS.get():
@@ -627,7 +622,7 @@ class Body:
         `step` is the handler of an inline step, or None for a task. `compensates` marks the compensation of a saga.
         """
         self.check_active()
-        self.check_awaited()  # This raises if the body has discarded an earlier call without `await`.
+        self.check_awaited()
         kind: CallKind = "detached" if is_detached else "task"
         if step is not None:
             kind = "step"
@@ -661,7 +656,6 @@ class Body:
             call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
             call.payload = payload
             call.dependencies = dependencies
-            # `is_read` says that the code has asked for the outcome. For a compensation, that is so from the start.
             call.is_read = compensates  # The saga reads the outcome.
             call.handles_error = handles_error
             if kind == "detached":
@@ -767,11 +761,7 @@ class Body:
         return self._start_and_block(start)
 
     def _create_coroutine(self, name: str, start: Callable[[], ChildHandle]) -> Any:
-        """Return a coroutine that requests a call and awaits its result.
-
-        `_last_coroutine` lets `on_unawaited` detect a missing `await`. The weak set `coroutines` lets an unwinding
-        close the coroutine, so that Python does not warn about it.
-        """
+        """Return a coroutine that requests a call and awaits its result. Track it, to detect a missing `await`."""
         coroutine: Any = self._start_and_await(start)
         # Only the `id` is kept, because a reference would keep Python from freeing a discarded coroutine.
         self._last_coroutine = id(coroutine), f"{name} at {find_source_line()}"
@@ -900,7 +890,6 @@ class Body:
         self.check_active()
         self.check_awaited()
         line = find_source_line()
-        # A manual retry must know whether this call only reacts to an exception, as in an `except` block.
         handles_error = self._note_handled_error()
 
         def start() -> ChildHandle:
@@ -947,7 +936,7 @@ class Body:
     def get_signal(self, signal: SignalDefinition, timeout: Duration | None) -> Any:
         """Block until a signal arrives, and read its value. Raise `TimeoutError` if the timeout ends first.
 
-        Values that do not convert to the signal's type are skipped. `found` is a list, because None is a valid value.
+        Values that do not convert to the signal's type are skipped.
         """
         self.require_sync("`signal.get()`", "`await signal`, inside `asyncio.timeout` if needed")
         with self.timeout(timeout, f"the signal {signal.name} did not arrive") as wait:
@@ -1019,8 +1008,7 @@ class Body:
     def as_completed(self, items: Iterable[Any], timeout: Duration | None) -> Iterator[Any]:
         """Yield each handle when it has ended and each signal when it has a value, in journal order.
 
-        `race.take` returns the next such item, or None if there is none yet. The body then waits for the race to
-        change. All these waits share one `timeout`.
+        The `timeout` applies to the whole iteration.
         """
         self.require_sync("iterating over `quorate.as_completed`", "`async for`")
         items = list(dict.fromkeys(items))
@@ -1038,7 +1026,7 @@ class Body:
         An item can also be a future or a coroutine. A coroutine runs as a new branch, which is yielded in its place.
         """
         self.check_active()
-        self.check_awaited()  # This raises if the body has omitted the `await` of an earlier call.
+        self.check_awaited()
         deadline = None if timeout is None else self.replay.timers.now_ms / 1000 + _to_seconds(timeout)
         items = [asyncio.create_task(item) if asyncio.iscoroutine(item) else item for item in dict.fromkeys(items)]
         race = self._start_race(items)
@@ -1051,10 +1039,7 @@ class Body:
             yield item
 
     def _start_race(self, items: Iterable[Any]) -> Race:
-        """Return a `Race` that reports the items of `quorate.as_completed` in the order in which they complete.
-
-        In an async body, the caller has already wrapped each coroutine in an asyncio task.
-        """
+        """Return a `Race` that reports the items of `quorate.as_completed` in the order in which they complete."""
         race = Race(self.replay, has_unread=self._has_unread, has_value=self._find_signal)
         for item in items:
             if isinstance(item, ChildHandle):
@@ -1079,7 +1064,7 @@ class Body:
         """Open a saga, which collects the calls and branches that the current branch and its descendants start."""
         self.check_active()
         block = self.replay.sagas.enter(self.replay.calls.request_count)
-        # A saga that a manual retry runs again gets new random values. `sagas.enter` may therefore have changed the
+        # A saga that a manual retry runs again may need new random values. `sagas.enter` has then changed the
         # workflow's random seed, which the generators behind `Context.random` and `Context.uuid` must adopt.
         for generator in self._streams.values():
             generator.follow_seed()
@@ -1101,8 +1086,7 @@ class Body:
         # Neither an unwinding nor a restart is a failure, although both arrive as exceptions.
         if raised is None or not self.is_active or find_restart(raised):
             return
-        # Hold the workflow if asyncio has raised the error because the body used an object of another event loop.
-        # Such an error depends on the process and not on the journal, so it must start no compensation.
+        # An error caused by an object of another event loop holds the workflow, and must start no compensation.
         self.check_error(raised)
         # The request count tells a retry which later calls were only a reaction to this exception.
         vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)

@@ -121,7 +121,7 @@ class Branch(asyncio.Task[Any]):
             self._handled_cancellations = self.cancelling()
             self._cancel_error = None
         if not (self.is_cleaning_up or self._is_part_of_cleanup):
-            # No cleanup is in progress, so an ending may cancel the branches and calls that an earlier one has started.
+            # No cleanup is in progress, so an ending may cancel the work that an earlier cleanup has started.
             self.cleanup.clear()
 
     def add(self, started: "Branch | Call") -> None:
@@ -346,7 +346,7 @@ class Branches:
         # deadlocked, for example on each other's locks, so their cleanups are cancelled too. The ending with the fewest
         # branches goes first, because it may be nested in the others.
         innermost = min(self._endings, key=lambda ending: len(ending.list_branches()))
-        innermost.deadlocks += 1  # At `DEADLOCKS_MAX`, the ending completes without waiting for its branches.
+        innermost.deadlocks += 1
         branches = innermost.list_branches()
         self._stop(targets=branches, guarded=branches)
         return True
@@ -375,8 +375,6 @@ class Branches:
         for branch in unprotected:
             branch.is_stop_due = True
         targets = [branch for branch in unprotected if not branch.is_cleaning_up]
-        # asyncio passes a cancellation on to the branches that a target awaits. The `guarded` ones ignore it, because
-        # the ending stops them itself.
         self._stop(targets, guarded=unprotected, spares_children=ending.spares_children)
         ending.calls = ()  # An ending cancels calls and spares children only the first time that it advances.
         ending.spares_children = False
@@ -388,7 +386,6 @@ class Branches:
         asyncio passes each cancellation on to the branches that the target awaits. The `guarded` branches ignore that
         copy, because a second cancellation would interrupt their cleanup. They are the `targets` and the branches that
         the ending will stop after their current cleanup.
-        `Branch.cancel` reads `self.stopping` to learn from which target a copy comes.
         """
         if not targets:
             return

@@ -118,7 +118,6 @@ def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStage
         if buffer.size_bytes > BATCH_BYTES:
             break
         count += 1
-        # `_stage` adds the child to `buffer`. For a cancelled or rejected child, it returns an `Ended` record instead.
         records += [call.record, *_stage(call, buffer)]
     return ChildrenStaged(count, records, buffer.take_tasks())
 

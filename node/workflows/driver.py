@@ -110,7 +110,7 @@ class Driver:
         self.final_write: FinalWrite | None = None
         """The last buffered records of a function that has returned, if they can be committed with its result."""
         self.missing_child: Ended | None = None
-        """The cluster's refusal to create a child, if it fails a workflow whose function has returned or restarted."""
+        """The rejection of a child, if it fails a workflow whose function has returned or restarted."""
         self.has_dropped_children = False
         """Whether a cancellation has removed children that the function had requested before it ended."""
         self._replay = replay
@@ -134,10 +134,7 @@ class Driver:
 
     @property
     def status(self) -> WorkflowStatus:
-        """The function's state as the cluster stores it. `JournalClient.report` adds the published values.
-
-        `steps.is_suspect` says whether an async step that may have crashed earlier attempts is still running.
-        """
+        """The function's state as the cluster stores it. `JournalClient.report` adds the published values."""
         replay = self._replay
         return WorkflowStatus(
             replay.cursor,
@@ -228,8 +225,8 @@ class Driver:
         In order of priority, the actions are: submit children, write urgent changes, write a tick for a timer that is
         due, start an external call or steps, and wait for the running steps. If none applies, the attempt ends.
         """
-        room = self._count_room()  # The number of further calls that fit into the journal.
-        blocker = self._find_blocker(room)  # The reason why no call may start now, if there is one.
+        room = self._count_room()
+        blocker = self._find_blocker(room)
         # A child that may react to the cancellation of a step, such as a rollback, must wait until that step has ended.
         may_submit = blocker is None and not self.steps.must_wait(self._calls.queued_children)
         if may_submit and (action := self.children.submit(room)):
@@ -252,8 +249,8 @@ class Driver:
     def _find_blocker(self, room: int) -> Blocker | None:
         """Return why no call may start now, or None if calls may start.
 
-        `room` is the number of calls that the journal accepts beyond those in the write buffer. `journal.page` is the
-        cluster's latest report on the journal, so `page.room` does not allow for the buffer.
+        `room` is the number of calls that the journal accepts beyond those in the write buffer, whereas `page.room`
+        does not allow for the buffer.
         """
         # Steps and timers are already in the write buffer. A queued child or external call is not, so it needs room.
         needed_room = 1 if self._calls.has_queued_requests else 0
@@ -311,7 +308,7 @@ class Driver:
     def _is_urgent(self, record: Record) -> bool:
         """Return whether a buffered record needs a write now. Otherwise, it travels with a later write."""
         # These records fix the outcome of a conversion, which a replay could decide differently: a signal that did not
-        # convert to its type, or the converted form of an argument, result or signal.
+        # convert to its type, the converted form of an argument, result or signal, or a custom encoding.
         if isinstance(record, SignalSkipped) or (isinstance(record, Observed) and record.kind in DECIDED_KINDS):
             return bool(self._calls.queued_steps)  # A step must not act on a value that a crash could still change.
         if isinstance(record, CallCancelled):
@@ -357,9 +354,6 @@ class Driver:
         The write buffer may need several writes, and `final_records` go with the last one. They are empty if the
         function has returned or restarted. After a return, the last buffered records may instead be left in
         `final_write`, which the cluster commits together with the result.
-
-        If the journal lacks room, this drops the buffered records of calls. After a return or a restart, the first
-        writes report the ignored children.
         """
         buffered = self._write_buffer.records  # This is the buffer itself, so it reflects `drop_call_records` below.
         # `room` is what the journal can still take before it is full. Observations do not count against it.
@@ -367,7 +361,6 @@ class Driver:
         if self.journal.page.room < needed_room:
             self._write_buffer.drop_call_records()  # Only steps and timers that were never waited for are lost.
         if not final_records:  # The function has returned or restarted.
-            # First report the children whose outcomes the function has not read, so that operators see their failures.
             if action := self._report_ignored():
                 return action
             if not self._has_unreported_changes():

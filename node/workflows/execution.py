@@ -144,7 +144,7 @@ class Execution:
         try:
             return self._variables.run(next, self._main)
         except StopIteration as end:
-            # `_close_middleware` is set only while an attempt is open. An evicted execution has no attempt to report.
+            # An evicted execution has no attempt to report.
             if self._close_middleware is not None:
                 self._close_attempt(end.value)
             return None
@@ -180,7 +180,6 @@ class Execution:
         The caller must already have switched `self.context` to the next attempt.
         """
         self.driver = Driver(self.replay, self.context, self.report)
-        # From now on, `values` must use the blob files and the link of the new attempt.
         self.values.attach(self.context.blob_files, self.context.link.call)
         self._inbox.clear()
         self._is_parked = False
@@ -221,7 +220,7 @@ class Execution:
 
         A parked execution waits without a limit. If the attempt ends or the execution is evicted, raise `Unwind`.
         """
-        # `_watch` detects a running step that changes a variable of the body. The body's own changes are allowed.
+        # The body may assign its own variables, and no running step must be blamed for that.
         if self._has_body_run:
             self._watch.accept_changes()
         while not (self._is_parked or self._is_evicted):
@@ -335,7 +334,6 @@ class Execution:
                 self.driver.handle(stage_external(call, self.context))
             case StartSteps(calls):
                 for call in calls:
-                    # A step must not assign the body's variables in its closure, because a replay skips the step.
                     self._watch.add(call, call.payload.closure)
                     step = self._steps[call] = StepRun(call, self.context, self.post)
                     step.follow(self.context)  # The attempt may have been told to stop before this step existed.

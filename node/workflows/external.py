@@ -63,7 +63,7 @@ class ExternalCaller:
         """
 
     def start(self) -> Action | None:
-        """Return the action that looks up the target of the oldest call, or None if the call has to wait.
+        """Return the action that prepares the write of the oldest call, or None if the call has to wait.
 
         Unless it is cancelled, the call waits for a target that may not have been submitted yet, and for the end of a
         delay, for example after it has found the target's journal full. If the write buffer does not fit in one write,
@@ -121,7 +121,7 @@ class ExternalCaller:
             # The target has ended since the lookup. The call stays queued for another lookup, because a new run may
             # have its key by now. A second rejection for the same task is final.
             self._ended_target = signal.task
-        else:  # The rejection is final, so another write records it as the outcome of the call.
+        else:
             self.on_staged(_reject(self._replay.calls.queued_external[0], rejection))
 
     def _delay(self, reason: str) -> None:

@@ -201,7 +201,6 @@ class _Loop:
         creator = self.branches.refresh_running_branch()
         branch = self._start_branch(coro, name, context)
         if creator is not None:
-            # `add` protects the branch only if the creator is cleaning up, or was itself started by a cleanup.
             creator.add(branch)
         return branch
 
@@ -354,7 +353,7 @@ def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
 
 @functools.cache
 def install_guards() -> None:
-    """Patch Python so that a body's I/O fails and its asyncio code is deterministic. Other code is not affected."""
+    """Patch Python to guard a body against I/O and common asyncio hazards. Other code is not affected."""
     sys.addaudithook(_reject_io)
     # This lets `WaitWatch` detect a body that waits for an asyncio lock, event or queue that other code has created.
     track_primitives()

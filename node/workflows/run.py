@@ -269,8 +269,7 @@ def _restart(body: Body, context: Context, arguments: bytes) -> Main:
     """Return the outcome that restarts the workflow with the JSON `arguments`, or else a failure.
 
     The workflow fails if the stored form of the arguments, which may refer to blobs, exceeds the size limit. It also
-    fails if the cluster has rejected a child, because it would otherwise restart without a part of its work. That is
-    checked last, because `end_function` still submits the queued children.
+    fails if a child was rejected. That is checked last, because `end_function` still submits the queued children.
     """
     limit_bytes = context.settings.limits.args_bytes
     args, size_bytes = context.open_values().dump(decode_exact(arguments), limit_bytes, is_arguments=True)

@@ -103,8 +103,7 @@ class StepRun:
             return Returned(reason)
         self.context.start_clock()
         on_start()
-        # Let the step see the inherited context variables of asgiref, such as Django's time zone. asgiref otherwise
-        # hides them from every thread except the one that has set them.
+        # Let the step see the inherited context variables of asgiref, such as Django's time zone.
         adopt_locals()
         return await invoke_async_handler(self._handler, self.context)
 

@@ -193,7 +193,6 @@ class StepScheduler:
         self._synchronous = next((call for call in candidates if not call.payload.handler.is_async), None)
         calls = [call for call in candidates if call.payload.handler.is_async]
         # A step that crashed the worker of an earlier attempt has no outcome, so it may be among the first to start.
-        # `is_suspect` therefore tells the cluster whether one of these steps is still running.
         if not self._first_async_steps:
             self._first_async_steps = tuple(calls)
         self.has_withdrawn_step = False  # An earlier withdrawal no longer makes the driver hand the workflow over.

@@ -62,8 +62,7 @@ class RecordedValues:
         if `is_accepted` says that a workflow has converted the argument for a call or a restart.
         """
         source = Observed("argument", argument.name[:TEXT_MAX])
-        # `has_progress` means that the journal has an entry which only a started body causes, such as a call. A body
-        # starts only after all of its arguments have been accepted.
+        # A body starts only after all of its arguments have been accepted.
         was_read = self._observations.has_progress
         if is_accepted or was_read or self._find(source):
             subject = f"the argument `{argument.name}`"
@@ -387,7 +386,7 @@ class RandomStream:
         self._replay = replay
         self._kind = kind
         self._mark = self.read_mark()
-        """The generator's position at the latest `check`, which compares positions with those in the journal."""
+        """The generator's position at the latest `check`."""
 
     def follow_seed(self) -> None:
         """Begin a new sequence if a retry has changed the seed. The code may hold the generator, so it is kept."""

@@ -180,8 +180,7 @@ class AsyncHandle(HandleBase[R]):
         try:
             async with limit:
                 await self._await_id()
-                # A request of its own is cheaper, unless the outcome is cached, a shared poll is running or can serve
-                # the whole batch, or the timeout is very short. It gets no timeout (None), because `limit` applies.
+                # The direct wait needs no timeout of its own, because `limit` applies.
                 if self._can_wait_directly(timeout):
                     self._ended_info = await self._core.wait_directly(self.id, None, is_submitter=bool(self.key))
                 # `wait_directly` returns None if the caller has to use the shared poll after all.

@@ -27,7 +27,7 @@ async def send_with_blobs(
 
     Both steps are repeated if a blob is missing, because it has expired or only another peer's outbox received it.
 
-    `accept` is the query parameter of the uploads. With "local", a peer without quorum stores them in its outbox.
+    `accept` is the query parameter of the uploads. With "local", only the receiving peer stores them.
     """
     for attempt in range(1, SUBMISSION_ATTEMPTS + 1):
         upload_error = await _upload(transport, blobs, accept)
@@ -50,8 +50,6 @@ async def _upload(
 
     The caller then still sends its request. That request may repeat one that the cluster has already accepted, and then
     succeeds by its idempotency key without the blobs.
-
-    If `accept` is "local", a peer without quorum stores the blobs in its outbox.
     """
     for blob, content in blobs.items():
         query = {"namespace": namespace_of(blob), "accept": accept}

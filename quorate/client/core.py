@@ -218,10 +218,7 @@ class ClientCore:
         return ids
 
     async def _submit_by_shard(self, submissions: Sequence[Submission]) -> list[str]:
-        """Submit one batch of a bulk submission, with a concurrent request for each shard, and return the task IDs.
-
-        If several tasks have errors, raise an unknown outcome before an outage, and an outage before a rejection.
-        """
+        """Submit one batch of a bulk submission, with a concurrent request for each shard, and return the task IDs."""
         router = self.transport.router
         parts = defaultdict[str, list[Submission]](list)
         # Tasks that refer to each other by `ref` stay in one request. If they belong to different shards, the peer

@@ -139,12 +139,7 @@ class Pipeline:
     async def submit_async(
         self, core: ClientCore, run: Callable[[Operation], Awaitable[None]], call: Call, request: Mapping[str, Any]
     ) -> PendingTask:
-        """Queue a task of an async client, after waiting for the oldest ones if too many are pending.
-
-        `core` belongs to the task's client and is not thread-safe, so it is used through `run` for an async operation,
-        and through `call` for a function that never waits. A block may use several clients, so each pending task is
-        awaited through its own `run`.
-        """
+        """Queue a task of an async client. See `submit`."""
         while self._is_full():
             await self._pending[0].run(self._pending[0].wait)
         return self._add(core, run, call, request)
@@ -160,9 +155,8 @@ class Pipeline:
     ) -> PendingTask:
         """Enter the task's submit middleware, and pass the task to the client's sender.
 
-        The middleware stays entered until the task's outcome is known. `run` runs an operation of the client, and
-        `call` safely calls a function that uses `core`, which is not thread-safe. Raise `PipelineError` if an outage or
-        too many rejections have stopped the block.
+        The middleware stays entered until the task's outcome is known. Raise `PipelineError` if an outage or too many
+        rejections have stopped the block.
         """
         if self._is_stopped:
             raise PipelineError(self._failures)

@@ -61,7 +61,7 @@ class Submission:
         position: The task's index in the caller's input, if the caller submits several tasks.
         blobs: The large arguments to upload first. Such a task does not share its request.
         has_ref: Whether the task has a `ref`, the name by which other tasks in the same request can depend on it.
-    id: Task ID. It is empty until the cluster has accepted the task.
+        id: Task ID. It is empty until the cluster has accepted the task.
         info: The task, if the response included it.
         error: Why the task was not accepted. Until the submission is settled, this is the latest temporary rejection.
         is_in_doubt: Whether a peer may have accepted the task without saying so.
@@ -511,7 +511,6 @@ class Sender:
             # tasks would overtake them, so only `_flush` acknowledges its batch.
             acknowledge = (lambda: None) if lane.is_ordered else partial(self._acknowledge, lane, batch)
             try:
-                # A pipeline is a bulk submission, whose timeout restarts whenever the cluster accepts some tasks.
                 await Batch(self._transport, batch, lane.wait_s, acknowledge, is_bulk=lane.is_ordered).send()
             except QuorateError as error:
                 # A proxy, for example, may reject a request whose tasks it would accept one at a time.

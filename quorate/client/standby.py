@@ -90,7 +90,7 @@ class Standby:
         Raise `QuorateError` if the first request cannot reach the cluster. Later outages only prolong the wait.
         """
         with ExitStack() as stack:
-            owner = self._require_outside(thread_owner())  # The same thread must not enter the block twice.
+            owner = self._require_outside(thread_owner())
             election = stack.enter_context(self._election())
             leadership = stack.enter_context(retry_during_outage(election.campaign))
             self._entered[owner] = stack.pop_all()

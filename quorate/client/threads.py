@@ -63,7 +63,6 @@ async def call_in_thread(runner: BlockingRunner, function: Callable[[], T]) -> T
     outcome.add_done_callback(lambda _: slots.release())
 
     def call(future: Future[T]) -> None:
-        """Call `function`, and store its result or exception in `future`."""
         try:
             future.set_result(function())
         except BaseException as error:  # noqa: BLE001 - raised in the caller

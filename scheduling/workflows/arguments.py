@@ -336,8 +336,7 @@ class FingerprintIndex:
         """
         candidates = []
         for layout, by_digests in self._layouts.values():
-            # `text` is an encoded fingerprint. A JSON object inside the arguments may have keys that are not declared
-            # fields. It is then either a mapping or a model that allows extra fields, so both predictions are tried.
+            # As in `CallArguments._matches`, an object with undeclared keys is tried as a mapping and then as a model.
             text = by_digests.get(arguments.predict_digests(layout, has_extras=False))
             text = text or by_digests.get(arguments.predict_digests(layout, has_extras=True))
             if text is None or arguments.find_difference(text) is not None:

@@ -228,7 +228,7 @@ class Messages:
         is_accepted = reply.rejection is None
         if recorded is None:
             self._write_buffer.add(reply)
-        # `_final_replies` were given before a manual retry. Their callers have them, so the code may now differ.
+        # A final reply was given before a retry. Its caller has received it, so it stands whatever the code now does.
         elif is_accepted != (recorded.rejection is None) and reply.position not in self._final_replies:
             instead = "replied to it" if is_accepted else "rejected it"
             raise DivergenceError(f"the journal has {self.describe_reply(recorded)}, but the code {instead}")

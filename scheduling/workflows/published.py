@@ -25,10 +25,10 @@ class ObsoleteNamesError(Exception):
 class Publications:
     """The values that one replay publishes, and the moments of those that earlier attempts have committed.
 
-    An *event* is here a value of `Replay.moment`: the cursor, and the number of timers that have fired since it moved.
-    The *moment* of a value identifies one call of `set`, and has four numbers: the two of the latest event, how often
-    the name has been set since that event, and `_corrections`, which breaks ties in favour of code that was fixed
-    before a manual retry. The moments of a name ascend, and are the same in every replay.
+    An *event* is here a value of `Replay.moment`: the cursor, and the number of timers and postponed entries that the
+    code has seen since the cursor moved. The *moment* of a value identifies one call of `set`, and has four numbers:
+    the two of the latest event, how often the name has been set since that event, and `_corrections`. The moments of a
+    name ascend, and are the same in every replay between two manual retries.
     """
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class Publications:
     def set(self, name: str, value: bytes, event: tuple[int, int]) -> None:
         """Queue a JSON value, unless an earlier attempt has committed this value of the name or a later one.
 
-        `event` is the current `Replay.moment`. The moment of this call extends it with two counters.
+        `event` is the current `Replay.moment`.
 
         Raises:
             ValueError: The code exceeds a limit.
@@ -66,9 +66,8 @@ class Publications:
             self._last_event = event
             self._counts_since_event.clear()
         self._counts_since_event[name] += 1
-        # Moments are compared as tuples. The count orders the values that are set after the same event. `_corrections`
-        # counts the manual retries after an error in the body. It comes last, so it decides only if the corrected code
-        # sets a value at the very same place.
+        # Moments are compared as tuples. The count orders the values that are set after the same event. The number of
+        # corrections comes last, so it decides only if corrected code sets a value at the very same place.
         moment = (*event, self._counts_since_event[name], self._corrections)
         if moment > self._committed.get(name, BEFORE_START):
             self.pending[name] = Publication(value, moment)

@@ -43,7 +43,7 @@ class RecordedCalls:
         self.cancelled: set[TaskId] = set()
         """The calls that have a `CallCancelled` entry. A retry removes those that it repeats."""
         self._unordered: set[TaskId] = set()
-        """The calls after the retry point that a manual retry has kept. The code may request them later, or never."""
+        """The calls after the retry point that were not discarded. The code may request them later, or never."""
 
     # --- Loading ---
 
@@ -89,7 +89,6 @@ class RecordedCalls:
         `resume_timer`.
         """
         self.discarded.update(raised.discarded)
-        # An unordered call follows the retry point and keeps its record, but the code may request it later, or never.
         self._unordered.update(raised.unordered)
         # The children that have no outcome are repeated too, even if `raised` does not list them. A child that was
         # still running at the failure may have succeeded since, and then it keeps its result.
@@ -156,9 +155,8 @@ class RecordedCalls:
         unmatched = self._unmatched["timer", "timer"]
         if call in unmatched:
             return unmatched.pop(call)
-        # `_unordered` has the calls that a manual retry has kept although they followed the retry point, such as the
-        # timer of a parallel branch. They are skipped, because a new timer of the retried code would otherwise take
-        # such a record, whose due time may have passed, and fire too early.
+        # Skip the `_unordered` timers, such as that of a parallel branch. A new timer of the retried code would
+        # otherwise take such a record, whose due time may have passed, and fire too early.
         oldest = next((each for each in unmatched if each not in self._unordered), None)
         return None if oldest is None else unmatched.pop(oldest)
 

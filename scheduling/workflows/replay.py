@@ -117,8 +117,7 @@ class Replay:
                 case Patched():
                     self._patches[event.name] = True
                 case Replied():
-                    # The code must repeat its answer to an update, as it must repeat a call. The check for divergence
-                    # covers the entries before the position `_requests_end`.
+                    # The code must repeat its answer to an update, as it must repeat a call.
                     self._requests_end = len(self.entries)
                     self.messages.load_reply(event)
                 case Retried():
@@ -139,7 +138,6 @@ class Replay:
 
         If the code has already requested the call, this execution has written the record itself and is reading it back.
         Otherwise, an earlier attempt has written the record, which is kept until the code makes a matching request.
-        In both cases, `_requests_end` moves past the record, so that the check for divergence covers it.
         """
         self._requests_end = len(self.entries)
         if record.kind == "signal":
@@ -161,7 +159,6 @@ class Replay:
         assert isinstance(raised, Raised)
         self.sagas.rewind(raised)
         self.timers.rewind(self.entries, retried_ms)
-        # `resume` postpones each repeated timer, so that the time between the failure and the retry does not count.
         repeated = self.recorded.rewind(raised, resume_timer=partial(self.timers.resume, failed_ms=failure.at_ms))
         self.messages.rewind(raised, self.recorded.discarded)
 
@@ -172,7 +169,6 @@ class Replay:
         # corrections breaks this tie in favor of the new value.
         if undone.isdisjoint(failed):
             self.publications.count_correction()
-        # The `unordered` calls follow the retry point and keep their outcomes, but the code need not make them again.
         self._replace_with_ticks(undone, set(raised.unordered))
 
     def _replace_with_ticks(self, undone: Collection[TaskId], unordered: Collection[TaskId]) -> None:
@@ -185,8 +181,7 @@ class Replay:
         - The records of the `unordered` calls, which were made after the retry point and keep their outcomes. The code
           may now request them later, or not at all.
         - The waits for signals, which the code need not repeat.
-        - The *final* replies, which were given after the retry point. Their callers have received them, so they stand
-          even if the code now answers differently or not at all.
+        - The *final* replies, which were given after the retry point. See `Messages.rewind`.
         - The failure itself, and any request for a cancellation.
         """
         for position, entry in enumerate(self.entries):
@@ -246,7 +241,6 @@ class Replay:
         if self.cursor == len(self.entries):
             return False
         entry = self.entries[self.cursor]
-        # The entry's time affects the code even if a timer fires first, so `position` counts it before the cursor does.
         self.position = self.cursor + 1
         self.timers.set_clock(entry.at_ms)
         if self.timers.is_due(self.timers.now_ms):  # A timer fires before the first entry that reaches its time.
@@ -284,8 +278,7 @@ class Replay:
                 # One step or a whole attempt has timed out. Mark the steps whose tries this may have ended.
                 self.calls.on_timed_out(event)
             case Retried():
-                # The ended workflow has been retried. The code's clock has now reached the retry, so new timers need no
-                # adjustment for the pause. The earlier timeouts of the steps no longer count.
+                # The code's clock has reached this retry, so new timers need no adjustment for the pause before it.
                 self.timers.on_retry_delivered(entry.at_ms)
                 self.calls.clear_timeouts()
 
@@ -358,7 +351,7 @@ class Replay:
         if not isinstance(event, Called):
             return False
         if event.kind == "signal":
-            return not self.messages.has_begun_wait(event.call)  # The entry records a wait for a signal.
+            return not self.messages.has_begun_wait(event.call)
         return not self.calls.has_requested(event)
 
     def _check_requested(self, entry: JournalEntry, how: str) -> None:

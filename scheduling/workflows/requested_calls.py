@@ -97,11 +97,10 @@ class RequestedCalls:
         """
         line = line[-TEXT_MAX:]
         call_id = self._derive_id(f"timer/{due_ms}")
-        record = self._recorded.take_timer(call_id)  # If no timer has this ID, the oldest unmatched one may be taken.
+        record = self._recorded.take_timer(call_id)
         if record is not None:
             return self._add(Call(replace(record, line=line)))
-        # After a manual retry, the workflow's clock may still show the time before the failure. `adjust_due_time` then
-        # makes the new timer count from the retry, so that it does not fire at once. Its ID is not affected.
+        # After a manual retry, `adjust_due_time` may postpone the timer. Its ID still depends on the requested time.
         record = Called(call_id, "timer", "timer", line=line, due_ms=self._timers.adjust_due_time(due_ms))
         return self._add(Call(record))
 
@@ -168,7 +167,7 @@ class RequestedCalls:
             self.queued_steps[call.id] = call
             return
         # A `CallCancelled` record makes the cluster cancel a submitted child, and shows readers of the journal that a
-        # timer is not pending. A step or a child that is not submitted yet needs none, because the driver ends it.
+        # timer is not pending. Steps and unsubmitted children need none, because the driver ends them.
         needs_record = call.record.kind == "timer" or call.id in self._recorded.unfinished_children
         if needs_record and call.id not in self._recorded.cancelled:
             self._write_buffer.add(CallCancelled(call.id))

@@ -90,8 +90,6 @@ class SagaBlock:
         The code does not say which call a compensation undoes, so a shared argument serves as evidence. An argument is
         *explained*, and left out, if one of the block's calls in `may_have_effect` has received it too. For example, if
         the block registers `refund(order)` and then calls `charge(order)`, a successful charge explains `order`.
-
-        `may_have_effect` has the calls that have succeeded, still run, or failed after a successful call of their own.
         """
         digests: set[str] = set()
         for call in self.calls:
@@ -176,7 +174,7 @@ def plan_rewind(run: FailedRun) -> Raised:
     See the table in the module's docstring. The calls that follow the retry point and are not discarded are also listed
     as `unordered`: the code may now have to wait for a repeated or new call first, so it may request them at another
     position. `replies` lists the updates that were answered after the retry point, whose answers remain valid. The
-    entry's `point` is the preview of the retry for an operator, which names the completed calls that may run again.
+    entry's `point` is the preview of the retry for an operator, which names the calls that are risky to run again.
     """
     # A saga that compensated before the error belongs to an earlier failure, which the code has handled.
     sagas = [block for block in run.compensated if block.compensated_at >= run.error_at]
@@ -254,8 +252,9 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call], r
     `sagas` are the blocks that the retry runs again. The calls `at_risk` may run again even if they have succeeded.
     `replaced` has the calls of `sagas` that get new IDs.
 
-    A call counts as `completed` if it may have taken effect and no compensation has certainly undone it. Of these
-    calls, the retry runs `repeats` again, and keeps `maybe_undone` although a compensation may have undone them.
+    A call counts as `completed` if it may have taken effect and no compensation has certainly undone it. `repeats`
+    names the completed calls that are `at_risk`, and the `replaced` calls that were not undone, even if they failed.
+    `maybe_undone` names the completed calls that the retry keeps although a compensation may have undone them.
     `after_error` lists the calls and the answers to updates that came after the error.
     """
     calls = [call for call in run.calls if call.record.can_take_effect]
@@ -293,8 +292,8 @@ def _list_maybe_undone(run: FailedRun, sagas: Sequence[SagaBlock], kept: Sequenc
 
     With `charge(order)`, followed by a saga with `undo(refund, order); ship(order)`, a retry would ship a refunded
     order. The code does not say which call a compensation undoes, so the evidence is an argument of the compensation
-    that an earlier call has received or returned, and that the saga's own calls do not explain. A call *explains* an
-    argument if it has received that argument too and may have taken effect.
+    that an earlier call has received or returned, and that the saga's own calls do not explain (see
+    `SagaBlock.list_unexplained_arguments`).
 
     If the list is not empty, the retry needs an explicit choice (see `RetryPoint.is_safe`).
     """

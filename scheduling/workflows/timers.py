@@ -68,7 +68,6 @@ class Timers:
         """Remove and return the timer or the retried step that is due first. `is_due` must have returned True."""
         _, _, call = heapq.heappop(self._heap)
         if call.record.kind == "timer":
-            # If a `TimeoutError` fails the workflow, the timer that has fired last counts as its cause.
             self.last_expired = call.id
         return call
 

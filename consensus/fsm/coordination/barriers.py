@@ -226,9 +226,9 @@ def _open_exit(store: Store, entered: BarrierGeneration) -> None:
 
 
 def _end(store: Store, generation: BarrierGeneration, state: GenerationState, detail: Detail = "") -> None:
-    """End a generation for all its parties, and set the timer for the retention of its record.
+    """End a generation for all its parties.
 
-    If an entry phase passes with at least one party that is not lost, the exit phase starts for those parties.
+    If the entry phase of a double barrier passes, the exit phase starts for the parties that are not lost, if any.
     """
     is_entry = generation.style == "double" and not generation.entry_generation
     opens_exit = state == "passed" and is_entry and generation.present > 0

@@ -117,10 +117,7 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
 
 
 def waiting_request(store: Store, command: Acquire) -> int:
-    """If `command` is a retry of a lock request that is still waiting, return that request's number, or else 0.
-
-    A request has one ticket for each lock that it has reached. Its number is that of the first one (`ticket.first`).
-    """
+    """If `command` is a retry of a lock request that is still waiting, return that request's number, or else 0."""
     ticket = _find_ticket(store, command, command.names[0])
     if ticket is None:
         return 0
@@ -132,8 +129,8 @@ def waiting_request(store: Store, command: Acquire) -> int:
 def _is_same_request(store: Store, command: Acquire, ticket: LockTicket) -> bool:
     """Return whether a command asks for the same locks and permits as the request that created a ticket.
 
-    A request acquires its locks in order, and has a ticket for each one that it has reached. `first` is the request's
-    ID, and `remaining` names the locks after a ticket. `share` is the number of permits, or 0 for an exclusive lock.
+    The request's names are those of its existing tickets, followed by those that it has yet to request (`remaining`).
+    `share` is the number of permits, or 0 for an exclusive lock.
     """
     tickets = tickets_of(store, ticket.first)
     names = (*[other.name for other in tickets], *tickets[-1].remaining)
@@ -145,7 +142,7 @@ def _validate(store: Store, command: Acquire) -> None:
     count = len(command.names)
     if len(set(command.names)) < count:
         raise Rejection("malformed.duplicate_names", field="names")
-    if command.hold_ms and count > 1:  # Only a request for a single lock may have a maximum hold time.
+    if command.hold_ms and count > 1:
         raise Rejection("malformed.hold_limit", field="names")
     # This limit is only for attempts. Their leases are named "<task>.<fence>", and a client session ID has no dot.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) + count > MAX_PER_ATTEMPT:
@@ -295,8 +292,7 @@ def _held_ticket(store: Store, command: Release | Proclaim) -> LockTicket:
     """Return the ticket with which the command's owner holds a lock, or reject the command."""
     address = (command.kind, command.namespace, command.name)
     party = (command.lease, command.owner)
-    # `find_holder` looks for the fencing token among the lock's holders or the owner's tickets, whichever are fewer.
-    # It may therefore return the ticket of another owner.
+    # `find_holder` may return the ticket of another owner.
     ticket = find_holder(store, address, command.fence, store.locks.index.parties.get(party, []))
     if ticket is not None and ticket.party == party:
         return ticket

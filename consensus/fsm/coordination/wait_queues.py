@@ -110,10 +110,7 @@ def find_holder(store: Store, address: PrimitiveKey, fence: int, numbers: list[i
 
 
 def enqueue(store: Store, ticket: LockTicket) -> None:
-    """Add a validated lock request to the wait queue, and grant the lock immediately if possible.
-
-    If the request has to wait, recheck which waiter can acquire the lock, and let the holders inherit its priority.
-    """
+    """Add a validated lock request to the wait queue, and grant the lock immediately if possible."""
     store.locks.tickets.put(ticket)
     if next_grantable(store, ticket.address) is ticket:
         grant(store, ticket)
@@ -225,8 +222,7 @@ def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> 
         detail = "" if primitive.broken is None else primitive.broken.reason
     emit(store, kind, ticket, detail)
     if ticket.fence and ticket.delay_ms and kind == "lost":
-        # A ticket with a fencing token is a holder. It may not know yet that it has lost its lease, so the lock stays
-        # unavailable for `delay_ms`.
+        # A holder that has lost its lease may not know it yet, so the lock stays unavailable for `delay_ms`.
         with store.locks.primitives.edit(primitive):
             primitive.delayed_until = max(primitive.delayed_until, store.now.elapsed + ticket.delay_ms)
     close_if_idle(store, primitive)
@@ -324,7 +320,7 @@ def inherited_priority(store: Store, party: Party) -> int:
     """Return the highest priority among the waiters for locks that `party` holds.
 
     The result is `MIN_PRIORITY` if there are none. Rings are skipped, because their `priority` is a position. Only
-    the party's first `MAX_INHERITANCE_VISITS` tickets are examined. A ticket holds its lock if it has a `fence`.
+    the party's first `MAX_INHERITANCE_VISITS` tickets are examined.
     """
     highest = MIN_PRIORITY
     for number in store.locks.index.parties.get(party, ())[:MAX_INHERITANCE_VISITS]:

@@ -79,7 +79,7 @@ def find_recent(store: Store, name: str) -> ArchivedRecord | None:
 
 
 def expire_recent(store: Store, timer: tuple[int, int]) -> None:
-    """Remove a named record from the replicated state. From now on, only a search of the history finds it.
+    """Remove an archived record from the replicated state. From now on, only a search of the history finds it.
 
     `timer` is the record's item in the index `recent_expiry`. The removal is postponed while the record's name is the
     idempotency key of a staged task, which is a task that has been committed but does not exist yet.
@@ -97,7 +97,7 @@ def expire_recent(store: Store, timer: tuple[int, int]) -> None:
 
 
 def _add_row(store: Store, namespace: str, is_failure: bool, task: TaskId, name: str, data: bytes) -> ArchivedRecord:
-    """Add a row to the history, and keep a copy in the replicated state until every peer has stored the row.
+    """Add a row to the history, and keep a copy in the replicated state for a short time (see `removal_time`).
 
     The caller must pass the row's footprint to `retention.count_rows`, so that it counts against the history's limits.
     """

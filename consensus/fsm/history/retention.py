@@ -290,7 +290,7 @@ def enforce_limits(store: Store) -> None:
     ordinary = store.history.index.ordinary
     failures = store.history.index.failures
     bounds = store.bounds
-    # The key of a share is `(is_failure, namespace)`. The last argument names the limit that was exceeded.
+    # The key of a share is `(is_failure, namespace)`.
     while ordinary.tasks > bounds.history_rows and (namespace := ordinary.by_tasks.find_largest()) is not None:
         _evict_block(store, store.history.shares.records[False, namespace], "history_rows")
     while ordinary.size_bytes > bounds.history_bytes and (namespace := ordinary.by_bytes.find_largest()) is not None:

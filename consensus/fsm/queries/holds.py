@@ -77,7 +77,7 @@ class HoldQueries:
         # Only a workflow, or an ended one whose children have not stopped, waits for other tasks.
         if ancestor not in store.workflows.journals.records and ancestor not in store.workflows.abandoned.records:
             return
-        awaited: dict[TaskId, set[TaskId]] = {}  # `_waiting_ancestors` caches each workflow's children here.
+        awaited: dict[TaskId, set[TaskId]] = {}
         for held in islice(store.held.by_root.get(root, ()), limit):
             task = store.tasks.records[held]
             if is_readable(task.namespace) and ancestor in self._waiting_ancestors(held, awaited):

@@ -91,7 +91,7 @@ class ArgumentRouter:
         A peer in a minority partition asks this before it runs a task itself. Each peer is judged by the oldest version
         of the handler that it has, which is the one that runs unless a rollout selects another.
         """
-        if not self.is_mixed(handler):  # All peers and versions have the same signature.
+        if not self.is_mixed(handler):
             return False
         record = self._store.handlers.records[handler]
         # The argument "" is the version, and stands for the oldest one (see `Declaration.of_version`).
@@ -134,8 +134,8 @@ class ArgumentRouter:
     def runnable_keys(self, session: PeerSession, keys: SortedInts) -> Iterable[int]:
         """Filter the sort keys of one scheduling class, keeping the tasks that the peer has the code for.
 
-        `keys` must not be empty, because the first task supplies the handler of the class. If that handler has the same
-        signature everywhere, `versions.runnable_keys` checks only the handler version. Otherwise, the route of each
+        `keys` must not be empty, because the first task supplies the handler of the class. Unless that handler
+        `is_mixed`, `versions.runnable_keys` checks only the handler version. For a mixed handler, the route of each
         task applies too. Both checks may examine only a sample, so the result can omit runnable tasks.
         """
         store = self._store
@@ -192,17 +192,12 @@ class ArgumentRouter:
         if key not in self._routes:
             handler = task.current_handler
             if handler not in self._inputs:
-                # `_drop_outdated_routes` compares this state with the current one to detect a change.
                 self._inputs[handler] = self._inputs_of(handler)
             self._routes[key] = self._compute_route(self._store.handlers.records[handler], task)
         return self._routes[key]
 
     def _inputs_of(self, handler: str) -> tuple[object, ...]:
-        """Return the state that determines the routes of a handler's tasks, to detect outdated cached routes.
-
-        That state is the handler's latest declaration, the declarations of the peers that differ from it, what each
-        peer has advertised about itself, and the handler's rollout.
-        """
+        """Return the state that determines the routes of a handler's tasks, to detect outdated cached routes."""
         record = self._store.handlers.records[handler]
         rollout = self._store.rollouts.records.get(handler)
         peers = {peer: session.info for peer, session in self._store.sessions.records.items()}

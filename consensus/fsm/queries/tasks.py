@@ -88,7 +88,7 @@ class QueueQueries:
         for task in chain(heads, earliest):
             if task.state is State.READY:
                 known = oldest.setdefault((task.namespace, task.queue), task)
-                if task.ready_elapsed < known.ready_elapsed:  # This task became ready earlier.
+                if task.ready_elapsed < known.ready_elapsed:
                     oldest[task.namespace, task.queue] = task
         return oldest
 

@@ -64,7 +64,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
         return
     _begin(store, task, offline_result)
     # `commit` applies the staged effects, or returns the error with which the attempt fails. It raises only if the
-    # peer's search of its history for duplicates of the staged tasks is outdated.
+    # peer's search of its history for the keys and dependencies of the staged tasks is outdated.
     try:
         failure = effects.commit(store, task, _staged_in(offline_result))
     except Rejection as rejection:  # No peer can repeat that search now, so the attempt fails.
@@ -92,8 +92,8 @@ def _staged_in(offline_result: OfflineResult) -> list[effects.Operation]:
 def revive(store: Store, task: Task) -> None:
     """Move an ended task back to the unfinished tasks, so that a minority partition's result can replace its own.
 
-    The task is left held, and is added to the indexes of all unfinished tasks (`attach`) and of its state (`enter`).
-    In the same log entry, the caller must pass it to `adopt`, which records the partition's attempt.
+    The task is left held and fully indexed. In the same log entry, the caller must pass it to `adopt`, which records
+    the partition's attempt.
     """
     revive_task(store, task)
     task.state = State.HELD  # Keep the task out of the ready queue.

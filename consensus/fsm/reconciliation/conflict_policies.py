@@ -374,7 +374,7 @@ def _check_resolution(store: Store, conflict: ConflictRecord, command: ResolveCo
     """
     options = conflict.options or conflicts.DEFAULT_OPTIONS
     if command.resolution == "island" and conflict.offline_result is not None:
-        # This raises `Rejection` if the offline result cannot replace the cluster's outcome.
+        # This raises `Rejection` if the result cannot be kept.
         _replaceable_task(store, conflict, conflict.offline_result)
     if command.resolution == "compensate" and options.compensation is None:
         raise Rejection("impossible.no_compensation", field="keep")

@@ -143,7 +143,7 @@ def create(
     partition. The caller must then apply the policy with `decide`.
     """
     assert match.cause is not None
-    store.now.reconciled += 1  # The new value of this counter is the conflict's number.
+    store.now.reconciled += 1
     task = match.task
     # The namespace, handler and principal come from the cluster's record, if there is one.
     known = task if task is not None else offline_result.new

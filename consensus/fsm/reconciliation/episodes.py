@@ -21,7 +21,7 @@ def check_capacity(store: Store) -> None:
 
 def begin(store: Store, episode: PartitionEpisode) -> ReconciliationRecord:
     """Create the record of a network partition, when its first results are uploaded."""
-    store.now.reconciled += 1  # This counter supplies the record's unique number.
+    store.now.reconciled += 1
     record = ReconciliationRecord(episode, store.now.reconciled, store.now.stamp)
     store.reconciliation.episodes.put(record)
     return record

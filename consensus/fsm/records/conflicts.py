@@ -167,8 +167,7 @@ class ConflictIndex:
     def adjust_conflict(self, conflict: ConflictRecord, change: int, *, is_awaited_live: bool) -> None:
         """Add a conflict to the index if `change` is 1, or remove it if `change` is -1.
 
-        `is_awaited_live` says whether `conflict.awaits` is unfinished. That is the conflicting task itself, or a merge
-        or compensation task.
+        `is_awaited_live` says whether `conflict.awaits` is unfinished.
         """
         self.size += change * conflict.size
         if conflict.until:  # Only a settled conflict has an expiry time.

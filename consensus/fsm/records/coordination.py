@@ -156,7 +156,7 @@ class LockIndex:
 
     def __init__(self) -> None:
         self.holders: Groups[PrimitiveKey, int] = Groups()
-        """The `LockTicket.number` of each holder. A `PrimitiveKey` identifies a lock, here and below."""
+        """The `LockTicket.number` of each holder."""
         self.taken: Counts[PrimitiveKey] = Counts()
         """The total number of permits that the holders have."""
         self.waiters: LargeGroups[PrimitiveKey, tuple[int, int]] = LargeGroups()
@@ -319,7 +319,7 @@ class VoteRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
     def tally(self) -> Tally:
         """The current vote counts, weighted if the rule is `weighted`.
 
-        The total includes the voters who have yet to vote. `is_veto_missing` means that one of them has a veto.
+        The total includes the voters who have yet to vote.
         """
         weights: Counter[str] = Counter()
         for voter in self.voters:

@@ -135,7 +135,6 @@ class HistoryIndex:
         """Add a share to the index if `change` is 1, or remove it if `change` is -1.
 
         This updates the totals of the share's pool, the order in which its shares expire, and their rankings by size.
-        An added share is only noted in each ranking's `changed`, and is ranked when the largest share is next needed.
 
         The index also keeps the share's *floor*, which is the position in completion order (`end_seq`) up to which its
         rows have expired early for lack of capacity. The floor is 0 if no row has expired early.

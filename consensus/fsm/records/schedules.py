@@ -105,12 +105,12 @@ class ScheduleIndex:
         """The runs that have not ended completely, by the full name of their schedule.
 
         A run is listed once for each of these: its unfinished task, its stopping handler and its abandoned children.
-        An unfinished task that waits in `retries` does not count as a run yet, so it adds no entry.
+        An unfinished task that waits in `retries` adds no entry.
         """
         self.retries: LargeGroups[str, tuple[int, int]] = LargeGroups()
         """The manual retries that wait until their schedule has no other run, by the full name of that schedule.
 
-        Each item has the task's position among the waiting ones (`key_turn`), and its `seq`.
+        Each item has the task's `key_turn`, which orders the waiting tasks, and its `seq`.
         """
         self.retryable: SortedSet[str] = SortedSet()
         """The full names of the schedules that have `retries` and no `runs`."""
@@ -150,11 +150,7 @@ class ScheduleIndex:
             self.releasable.include(schedule.address, is_member=full_name not in self.runs)
 
     def adjust_task(self, task: Task, change: int) -> None:
-        """Add an unfinished task of a schedule to the indexes if `change` is 1, or remove it if `change` is -1.
-
-        `live` lists every such task. A manual retry that waits until its schedule has no other run is also listed in
-        `retries`, and any other task in `runs`. `key_turn` is set only for such a retry, and orders the waiting ones.
-        """
+        """Add an unfinished task of a schedule to the indexes if `change` is 1, or remove it if `change` is -1."""
         self.live.adjust(task.schedule, task.seq, change)
         if task.key_turn:  # A manual retry that waits for its turn does not count as a run yet.
             self.retries.adjust(task.schedule, (task.key_turn, task.seq), change)

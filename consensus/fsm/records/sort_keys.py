@@ -77,8 +77,8 @@ def start_key(task: Task) -> int:
 def rank_offset_of(task: Task) -> int:
     """Return how far the `start_key` of a workflow or a child is below its `order_key`.
 
-    `order_key` is the same key without the start rank. The earlier the rank, the larger the offset, and the sooner the
-    task starts. A workflow that has not started has no rank and gets an offset of 0, so it goes last in its priority.
+    The earlier the rank, the larger the offset, and the sooner the task starts. A workflow that has not started has no
+    rank and gets an offset of 0, so it goes last within its priority.
     """
     if task.deadline_ms and priority_offset_of(task) > 0:
         # `priority_offset_of` is the extra waiting time that is credited to the task, for example because its deadline

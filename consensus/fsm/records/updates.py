@@ -48,11 +48,7 @@ class UpdateIndex:
         """The update numbers by the ID of the workflow that has the update now, and has yet to answer it."""
 
     def adjust(self, update: UpdateRecord, change: int) -> None:
-        """Add a pending update to the indexes if `change` is 1, or remove it if `change` is -1.
-
-        `first_run` and `run` differ once a workflow has passed the update on to its next run. Only an update that was
-        sent as a signal with start has a `submission_digest`.
-        """
+        """Add a pending update to the indexes if `change` is 1, or remove it if `change` is -1."""
         for run in {update.first_run, update.run}:
             self.by_key.adjust((run, update.key), update.number, change)
         if update.submission_digest is not None:

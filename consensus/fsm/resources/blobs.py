@@ -98,8 +98,7 @@ def check_capacity(store: Store, namespace: str, size_bytes: int) -> None:
 def add(store: Store, command: AddBlobs) -> None:
     """Register the new blobs among those that a peer has received, and count an upload of every received blob.
 
-    An upload protects its blob from deletion for a limited time, until a command refers to the blob. A record's
-    `awaited` field lists the voters until a majority of them has copied the blob.
+    A record's `awaited` field lists the voters until a majority of them has copied the blob.
     """
     sizes: Counter[str] = Counter()
     for blob in set(command.blobs) - store.blobs.records.keys():
@@ -137,9 +136,8 @@ def use_uploads(store: Store, blobs: Iterable[BlobId]) -> None:
 def hasten_uploads(store: Store) -> None:
     """Make all pending uploads expire within `ERASURE_UPLOAD_MS`, because the peers must erase purged data from disk.
 
-    An upload is pending until a command refers to its blob. Until then, it keeps the blob from being deleted, and that
-    blob can be a copy of a purged value. A command that arrives after the deletion is rejected, and its sender uploads
-    the blob again.
+    A pending upload keeps its blob from being deleted, and that blob can be a copy of a purged value. A command that
+    arrives after the deletion is rejected, and its sender uploads the blob again.
     """
     deadline = store.now.elapsed + ERASURE_UPLOAD_MS
     for record in [record for record in store.blobs.records.values() if record.until_elapsed > deadline]:

@@ -74,7 +74,7 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
     if totals.failed or ("handler", handler) in records:
         _update_breaker(store, "handler", handler, task.fence, totals)
     # For one window after any failure, the outcomes of all peers are counted, so that the peers can be compared. The
-    # record with the key `ALL_PEERS`, which is ("peers", ""), marks that period, and each failure extends it.
+    # `ALL_PEERS` record marks that period, and each failure extends it.
     if peer_rule is not None and totals.failed:
         marker = _get_or_create(store, "peers", "", peer_rule)
         _set_due(store, marker, store.now.elapsed + peer_rule.window_ms)
@@ -85,8 +85,7 @@ def record_attempt(store: Store, task: Task, totals: WindowTotals) -> None:
 def _update_breaker(store: Store, kind: BreakerKind, name: str, fence: int, totals: WindowTotals) -> None:
     """Count the outcome of the attempt with the token `fence` in one breaker, and open or close it.
 
-    `totals` is that single outcome: `SUCCEEDED` or `FAILED`. While a breaker is open or half-open, only the outcomes of
-    its probes count. It is closed by deleting its record.
+    While a breaker is open or half-open, only the outcomes of its probes count. It is closed by deleting its record.
     """
     rule = rule_of(store, kind, name)
     if rule is None:
@@ -133,10 +132,9 @@ def _get_or_create(store: Store, kind: BreakerKind, name: str, rule: BreakerRule
 def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
     """Add an outcome to the window of a closed breaker, and set the time at which its record is deleted.
 
-    `totals` counts the outcome as a success or a failure, and `breaker.due` is the deletion time. A handler's breaker
-    is kept for one window after its last failure. A peer's breaker is compared with those of the other peers, so all of
-    them must cover the same period. They therefore share the deletion time of the `ALL_PEERS` marker, a record that is
-    kept for one window after the last failure on any peer.
+    A handler's breaker is kept for one window after its last failure. A peer's breaker is compared with those of the
+    other peers, so they should cover the same period. It therefore takes the current deletion time of the `ALL_PEERS`
+    marker, a record that is kept for one window after the last failure on any peer.
     """
     elapsed = store.now.elapsed
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)

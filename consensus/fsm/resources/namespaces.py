@@ -129,10 +129,7 @@ def _check_rate_burst(namespace: NamespaceRecord, count: int) -> None:
 
 
 def consume_tokens(store: Store, tasks: Iterable[NewTask]) -> None:
-    """Charge accepted tasks to the rate limits of their namespaces.
-
-    Each bucket is first refilled for the time since `filled_elapsed`, and then loses `TOKEN` tokens per task.
-    """
+    """Charge accepted tasks to the rate limits of their namespaces."""
     for namespace, count in _count_by_namespace(store, tasks):
         if namespace.rate:
             store.namespaces.touch(namespace.name)

@@ -92,7 +92,7 @@ class TaskTimers:
             self.deadlines.adjust(with_seq(task.deadline_ms, task.seq), change)
         if limits.total_due:
             self.totals.adjust(with_seq(limits.total_due, task.seq), change)
-            self.expect(limits.total_due)  # Housekeeping skips timeouts until the earliest time passed to `expect`.
+            self.expect(limits.total_due)
         if limits.expires_at_age:  # An expiry that was given as a duration must not move when the clocks are set.
             self.relative_expiries.adjust(with_seq(limits.expires_at_age, task.seq), change)
         elif limits.expires_at_ms:

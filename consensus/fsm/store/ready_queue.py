@@ -193,7 +193,6 @@ class ReadyQueue:
         self._shares = shares
         self._weight_of = weight_of
         self._last_fence = last_fence
-        """Every start changes this token, so its hash decides which of two alternating groups of tasks goes first."""
         self._scheduler: FairScheduler[NamespaceNode] = FairScheduler(shares, None)
         self._namespaces: dict[str, NamespaceNode] = {}
         self._classes: dict[ClassKey, SchedulingClass] = {}
@@ -300,10 +299,7 @@ class ReadyQueue:
         fence = self._last_fence()
 
         def merge_queues(namespace: NamespaceNode) -> Iterator[int]:
-            """Merge the sort keys of a namespace's selected queues, in the order of fair sharing.
-
-            Within a queue, some kinds of task take turns. `fence` serves only as a coin toss for the first turn.
-            """
+            """Merge the sort keys of a namespace's selected queues, in the order of fair sharing."""
             classes_by_queue = among[namespace.name]
             return namespace.scheduler.iter_keys(
                 names=classes_by_queue,

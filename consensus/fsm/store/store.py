@@ -322,7 +322,6 @@ class Store(Tables):
         """Prepare for the changes of one log entry, and reset the attributes that describe only the current entry."""
         # Every entry changes `self.now`, so mark it as changed. It is the only record in `counters`, with the key "".
         self.counters.touch("")
-        # Until `end_entry`, a packed task that is read stays unpacked, because the reader may change it.
         self.tasks.records.is_applying = True
         self.output = ApplyResult()
         self.level = self.now.level

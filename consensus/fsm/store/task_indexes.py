@@ -19,11 +19,10 @@ PARKED_REASONS = frozenset({"needs_intervention", "quarantined", "journal_full",
 class UniqueKeys:
     """The unfinished tasks that have each unique key.
 
-    A task is identified by its sequence number, `seq`. Its `key_turn` is its position among the tasks that wait for the
-    key, or 0 if it does not wait.
+    A task is identified by its sequence number, `seq`. Its `key_turn` orders it among the tasks that wait for the key,
+    and is 0 if it does not wait.
 
-    Invariant: a task with a unique key is in `waiting` if it has a `key_turn`, which is its position in the queue for
-    the key. Otherwise, it is in `holders`.
+    Invariant: a task with a unique key is in `waiting` if it has a `key_turn`, and otherwise in `holders`.
     """
 
     def __init__(self) -> None:

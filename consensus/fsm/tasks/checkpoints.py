@@ -75,7 +75,6 @@ def reject_checkpoint(store: Store, command: RejectCheckpoint) -> None:
     """Exclude a checkpoint from future resumes, and record the reason in the task's timeline."""
     task = check_fence(store, command)
     _, saved = _find(store, command)
-    # Mark both records as changed, because the checkpoint and the task's timeline are updated in place.
     store.checkpoints.touch(task.id)
     store.tasks.touch(task.id)
     # `rejected` holds the reason. It must not be empty, which would mean that the checkpoint is usable.

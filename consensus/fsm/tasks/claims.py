@@ -47,8 +47,7 @@ def claim(store: Store, command: Claim) -> Done:
         # A task without a `runtime` cannot be in its failure handler, so its `current_handler` is its `handler`.
         handler = store.handlers.records.get(task.handler if task.runtime is None else task.current_handler)
         if handler is not None and handler.declared is not None and handler.declared.options is not None:
-            # The task may lack its handler's throttle, for example because it was submitted before the declaration.
-            # It gets that throttle before `_is_blocked` is checked, so that the limit already applies to this claim.
+            # This precedes `_is_blocked`, so that a newly adopted throttle already applies to this claim.
             _adopt_throttle(store, task, handler.declared.options.throttle)
         version = command.versions.get(task_id, "")
         if session.running >= session.slots or has_expired(store, task) or _is_blocked(store, task, session, version):
@@ -56,7 +55,7 @@ def claim(store: Store, command: Claim) -> Done:
             continue
         transitions.start(store, task, session.peer, session.incarnation)
         task.delegated = command.delegated
-        if version:  # The task's arguments do not fit the handler version that a rollout selects.
+        if version:
             override_version(store, task, version)
         declared = None if handler is None else handler.declaration_on(session.peer)
         is_workflow = declared is not None and declared.is_workflow and not task.is_in_failure_handler
@@ -102,7 +101,7 @@ def withdraw(store: Store, command: WithdrawClaim) -> None:
     """Undo a claim. If it was delegated, make placement avoid its peer until that peer updates its session.
 
     A delegated claim is one that another peer has made on behalf of the peer that was to run the task. Because
-    the attempt has not begun, the start is also refunded to the task's rate limit.
+    the attempt has not begun, its start is refunded to the throttle's rate limit, unless that has a short window.
     """
     task = check_fence(store, command)
     session = store.sessions.records.get(task.peer)

@@ -82,7 +82,7 @@ class StagedEffects(msgspec.Struct):
         self.releases = [self._held_ticket(op) for op in staged if isinstance(op, StagedRelease)]
         self.kind = "arrival"
         # A barrier ignores an arrival with a repeated key. A workflow can commit several times in one attempt, so its
-        # key includes `append_number`, the number of the journal append that makes this commit.
+        # key includes `append_number`.
         key = self.lease if self.append_number is None else f"{self.lease}/{self.append_number}"
         for arrival in [op for op in staged if isinstance(op, StagedArrival)]:
             if any((arrival.namespace, arrival.name) == (other.namespace, other.name) for other in self.arrivals):

@@ -61,7 +61,6 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     task.state = state
     task.ended_stamp = store.now.stamp
     if task.lineage is not None:
-        # Record whether the parent workflow is responsible for this failure, or needs this result for a retry.
         children.set_child_retry_flags(store, task, task.lineage.parent)
     transitions.record_event(store, task, str(state), detail)
     if store.workflows.journals.records or store.workflows.abandoned.records:
@@ -93,7 +92,7 @@ def _update_workflows(store: Store, task: Task) -> None:
     """Apply the effects of a task's end on workflows.
 
     If the task is a workflow, its unread signals with start pass to the next run, and its journal is closed. If the
-    task is a child, its parent receives the outcome.
+    task is a child, its parent receives the outcome once nothing of the child is running any more.
     """
     signals.hand_over_unread(store, task, task.state)
     closing.close_journal(store, task, has_succeeded=task.state is SUCCEEDED)

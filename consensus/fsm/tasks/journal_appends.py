@@ -82,7 +82,6 @@ def _append_with_side_effects(
     """Apply a write that creates tasks, has staged effects, sends a signal or reports ignored children.
 
     `calls` has the write's `Called` records by ID. A call with a `round` is one that a retried workflow makes again.
-    A child is ignored if the workflow has returned or restarted without reading its outcome.
     """
     # A rejected command must change nothing, so everything is checked first.
     stage = command.tasks or NO_TASKS
@@ -94,7 +93,6 @@ def _append_with_side_effects(
     repeated_ids = [new.id for new in stage.tasks if new.id in calls and calls[new.id].round]
     repeated = _find_repeated(store, record, command, repeated_ids)
     if repeated_ids:
-        # A deadline or expiry time that has passed since the original call would end the task before it starts.
         tasks = [remove_past_limits(store, new) if new.id in repeated_ids else new for new in stage.tasks]
         stage = replace(stage, tasks=tuple(tasks))
         # `repeated` has only the earlier tasks that still exist. A child workflow whose task has left the history has
@@ -122,7 +120,6 @@ def _append_with_side_effects(
         _mark_ignored(store, child)
     record.children += [new.id for new in new_children]
     staged.apply(task)
-    # Record the results of repeated calls that have succeeded meanwhile, and cancel the children of cancelled calls.
     _settle_calls(store, record, command, repeated)
 
 
@@ -188,7 +185,7 @@ def _find_ignored(store: Store, command: AppendJournal) -> list[Task]:
     result therefore has the children that have passed an error to the workflow, and the unfinished ones, which may
     still fail.
 
-    Raise `Rejection` if a command that reports ignored children also has tasks or side effects.
+    Raise `Rejection` if a command that reports ignored children also has tasks or staged effects.
     """
     if command.ignored and (command.effects or (command.tasks or NO_TASKS).tasks):
         raise Rejection("malformed.ignored", field="ignored")

@@ -212,7 +212,6 @@ def open_session(store: Store, command: OpenSession) -> None:
             store.handlers.put(HandlerRecord(name))
     if session is not None:
         _forget_declarations(store, session)
-    # The declarations (handler signatures and defaults) go to the handlers' records, so the session omits them.
     info = _extract_declarations(store, command.peer, command.info)
 
     if session is None:
@@ -363,13 +362,12 @@ def expire(store: Store, expiry: Expiry) -> int:
 
 
 def _lose_session(store: Store, session: PeerSession, kind: str) -> tuple[list[Task], bool]:
-    """Remove a session that ended unexpectedly, and requeue its tasks or put them on hold.
+    """Remove a session that ended unexpectedly, and recover its tasks (see `recover_lost_attempt`).
 
     Return those tasks, and whether the peer probably failed together with another peer. `kind` names the event that is
     emitted: "expired" or "replaced".
     """
     lost = held_by(store, session)
-    # `record_peer_loss` also requeues the tasks or puts them on hold.
     is_correlated = record_peer_loss(store, session, lost)
     _drop_session(store, session, kind)
     return lost, is_correlated

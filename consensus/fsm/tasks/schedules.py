@@ -99,11 +99,7 @@ def _add(store: Store, namespace: str, name: str, spec: ScheduleSpec) -> Schedul
 
 
 def _replace_spec(store: Store, schedule: ScheduleRecord, spec: ScheduleSpec) -> bool:
-    """Replace a schedule's definition, and return whether its timing changed.
-
-    This also clears the error that the old definition may have caused (`problem`), advances the schedule's version
-    (`generation`) and records the time of the change (`set_stamp`).
-    """
+    """Replace a schedule's definition, advance its version (`generation`), and return whether its timing changed."""
     has_new_timing = (schedule.spec.rule, schedule.spec.zone) != (spec.rule, spec.zone)
     schedule.spec = spec
     schedule.problem = ""
@@ -529,7 +525,7 @@ class ScheduleQueries:
         return [self.records[address] for address in sorted(self._store.schedule_index.stalled)]
 
     def problem_of(self, schedule: ScheduleRecord) -> Detail:
-        """Return why a schedule creates no tasks, or "" if it is healthy.
+        """Return the problem of a schedule, or "" if it is healthy.
 
         The result is the first of these that applies: the clock was set back, so the next occurrences have already
         fired; the schedule has recorded a problem, such as the rejection of an earlier task; or the task of the

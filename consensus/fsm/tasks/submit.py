@@ -143,16 +143,15 @@ def plan_submission(
 
 
 def check_staged_submission(store: Store, plan: SubmissionPlan, lookup_index: int) -> None:
-    """Validate the tasks in `plan.new`, which an attempt stages now and which are created when it commits its result.
+    """Validate the tasks in `plan.new`, which an attempt stages now and which are created after it commits its result.
 
-    This checks that the shard owns their namespaces, that no key or ID is reused, and that the limits admit them. The
-    caller has already resolved their dependencies. `lookup_index` is the log index at which the proposer searched its
-    history for their idempotency keys.
+    The caller has already resolved their dependencies. `lookup_index` is the log index at which the proposer searched
+    its history for their idempotency keys.
     """
     tasks = tuple(plan.new.values())
     check_owned(store, [task.namespace for task in tasks])
     # `_deduplicate` is called only for the errors that it raises. A valid duplicate is not an error, and is matched
-    # with the existing task when the attempt commits, so the plan that this call fills is discarded.
+    # with the existing task only at creation, so the plan that this call fills is discarded.
     _deduplicate(store, SubmissionPlan(), tasks, lookup_index, NO_TASK)
     _check_admission(store, plan, tasks)
 
@@ -175,8 +174,8 @@ def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId])
 def _check_admission(store: Store, plan: SubmissionPlan, tasks: tuple[NewTask, ...]) -> None:
     """Reject a submission that conflicts with a staged task, exceeds a limit or names an unusable task config.
 
-    A staged task is a child that will be created when its parent's attempt commits its result. A submission conflicts
-    with it by using the same idempotency key for a different request.
+    A staged task is a child that will be created after its parent's attempt commits its result. A submission
+    conflicts with it by using the same idempotency key for a different request.
     """
     if store.staging.index.keys:
         _check_staged_keys(store, tasks)
@@ -243,8 +242,7 @@ def _plan_by_unique_key(
     """Add a task that has options or a signal, and therefore possibly a unique key, to the plan.
 
     If the task is a duplicate, return the ID of the task that it is merged into, and otherwise None. `request_keys` has
-    the unique keys of the request's earlier tasks, and gains that of a new task. The key of the task `ending`, whose
-    result is committed with the request, counts as free.
+    the unique keys of the request's earlier tasks, and gains that of a new task. The key of `ending` counts as free.
     """
     existing = _first_with_unique_key(store, request_keys, task, ending)
     original = _find_original(store, plan, task, existing, ending)
@@ -324,7 +322,7 @@ def _first_with_unique_key(
     """Return the ID of the first task found that already has the unique key of `task`, or None.
 
     The earlier tasks of the same request (`request_keys`) are searched before the cluster's unfinished tasks, because
-    they are more recent. The key of the task `ending`, whose result is committed with the request, counts as free.
+    they are more recent. The key of `ending` counts as free.
     """
     key = unique_key_of(task)
     if key is None:
@@ -501,7 +499,7 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
         return
     if (latest := _holder_of(store, key)) is None:
         return
-    holder = store.tasks.records[latest]  # This is the latest unfinished task that has the key or waits for it.
+    holder = store.tasks.records[latest]
     # Note in a debounced holder that it has a successor. If the holder fails, its manual retry is then rejected,
     # because it would run outdated arguments after this task.
     if holder.options is not None and holder.options.debounce_ms:
@@ -538,7 +536,7 @@ def start_next_runs(store: Store) -> None:
             plan.new[run.id] = replace(run, run_after_failure=True)
             plan.after[run.id] = (holder,)
         apply_submission(store, plan)
-        # `dropped_by` names the previous run if that run had itself inherited the signals, and ended without failing.
+        # `dropped_by` names a previous run that inherited the signals, read none of them, and ended without failing.
         # Further runs could leave them unread forever, so the new run fails at once and keeps them for a manual retry.
         if dropped_by:
             error = TaskError.detected("SignalsNotRead", coded("task.signals_not_read", run=dropped_by))
@@ -644,7 +642,7 @@ def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tu
     journal = store.workflows.journals.records.get(old.id)
     return replace(
         old,
-        # A restart gives a child workflow new arguments and a new journal. It keeps those arguments to replay it.
+        # A child workflow that has restarted keeps the arguments of that restart, which its replay needs.
         args=old.args if journal is not None and journal.restarts else args,
         after=after,
         deadline_ms=_deadline_of(store, new),
@@ -852,5 +850,5 @@ def replace_submission(store: Store, task: Task, new: NewTask) -> None:
         return
     # The task keeps its place in the queue, or else steady submissions would keep it behind a backlog forever.
     update_boost(store, task)  # A deadline can move a task ahead in its queue, and the deadline may have changed.
-    store.enter(task)  # This puts the task back into the ready queue.
+    store.enter(task)
     transitions.record_event(store, task, "debounced")

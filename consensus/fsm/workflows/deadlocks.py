@@ -210,5 +210,5 @@ def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:
         runtime_of(victim).failure_handler = FailureHandlerRun(is_active=True, error=error)
         error = victim.error or error
     # `fail_task` is `endings.fail`, which ends the task without running its failure handler. That handler would wait
-    # for the same throttle. The last argument leaves `task.reason` empty.
+    # for the same throttle.
     fail_task(store, victim, error, "")

@@ -34,7 +34,7 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
 
 
 def _describe_failure(entries: Sequence[JournalEntry]) -> Raised:
-    """Return the `Raised` event with which a workflow's journal ends, or a substitute if it has none.
+    """Return the `Raised` event that records a workflow's failure, or a substitute if it has none.
 
     A workflow that raises an exception records that event. One that is ended from outside, for example by a forced
     cancellation, does not. The substitute then counts every call that can have had an effect as completed.
@@ -63,8 +63,8 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
     """Let a task that is being retried continue from its journal, if it has one, or give it a new journal.
 
     The workflow starts again if the operator's `choice` is "start", or if `find_obstacle` returns a reason why it
-    cannot continue. In the second case, `plan_retry` has made sure that the operator agrees. The caller must already
-    have restored the task's archive.
+    cannot continue. In the second case, the operator has made a choice for this workflow or for its parent. The caller
+    must already have restored the task's archive.
 
     If another run has the workflow's unique key, the retry must wait for it. That run then receives the dropped
     signals, unless the retried workflow has noticed one of them.

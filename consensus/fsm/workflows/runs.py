@@ -232,10 +232,7 @@ def _settle_reply(store: Store, record: WorkflowRecord, reply: Replied) -> Repli
 
 
 def record_final_write(store: Store, task: Task, write: FinalWrite) -> None:
-    """Append the records that a workflow has sent with its result to its journal, and store its final status.
-
-    The workflow counts as having `advanced`, so the cluster forgets its earlier timeouts and stalls.
-    """
+    """Append the records that a workflow has sent with its result to its journal, and store its final status."""
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.journals.touch(task.id)
         for event in write.records:
@@ -251,7 +248,6 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
     if outcome.hold in RETRIED_HOLDS:  # A deploy may resolve these, so the workflow is tried again before it is held.
         stall(store, task, outcome.hold, outcome.reason)
         return
-    # `start` is idempotent. It returns the workflow's record, and begins the journal if nothing has done so yet.
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
     transitions.stop(store, task)
@@ -348,7 +344,7 @@ def _wake_parent(store: Store, child: Task) -> None:
     """
     record = journals.find_caller(store, child)
     if record is None or record.hold or record.waiting_for is None:
-        return  # There is no parent, or it is already stalled, held or running.
+        return  # There is no calling workflow, or it is already stalled, held or running.
     parent = store.tasks.records[record.task]
     if parent.state in (State.BLOCKED, State.SCHEDULED):
         journals.uncache(store, record)  # Only a replay can reveal the divergence.
@@ -375,7 +371,6 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     This ends the current attempt. The unfinished children become `earlier_children`, whose outcomes the new journal
     does not receive.
     """
-    # `start` returns the workflow's record, with the journal that is about to be replaced.
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
     # `begin_new_journal` keeps the signals that `signals_read` does not count. It needs this attempt's counts, whereas

@@ -172,7 +172,6 @@ def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
     _note_progress(record, found)
     for signal in found.read.values():  # An update that was read but not answered can no longer get a reply.
         updates.settle(store, signal.update, "unanswered", "restarted")
-    # Without a pending cancellation, the position is the end of the journal, so all unread signals go to the backlog.
     cancellation_position, kept_entries = _carry_cancellation(store, record)
     for position, signal in found.unread.items():
         # A signal from the backlog is older than the cancellation, wherever it is in the journal.
@@ -226,8 +225,8 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     _note_progress(record, in_journal)
     existing_run = find_receiver(store, task, task.id)
     is_force_cancelled = record.inherited_fate == "discard"
-    # `inherited_fate` is still "drop" if the run was not cancelled and `_note_progress` found that it has read no
-    # signal with start. A new run for the same inherited signals could then end in the same way, and so on forever.
+    # `inherited_fate` is still "drop" if no `Cancel` command has changed it and the run has read no signal with start.
+    # A new run for the same inherited signals could then end in the same way, and so on forever.
     # Passing the signals to an existing run starts no such chain.
     risks_endless_runs = record.inherited_fate == "drop" and existing_run is None
     drops_inherited = is_force_cancelled or risks_endless_runs
@@ -240,7 +239,6 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
         _keep_in_journal(store, record, dropped_until)
         in_journal = read_signals(store, record)
 
-    # `refused` has the updates that are not passed on. Their callers are waiting, and are told that they are unread.
     passed, refused, dropped = _sort_unread(in_journal, dropped_until)
     # Dropped signals wait for a manual retry, and only a failed run can be retried. If this run has not failed, a next
     # run therefore takes them and fails at once.
@@ -277,7 +275,7 @@ def _sort_unread(found: JournalSignals, dropped_until: int) -> SortedSignals:
     """Divide the unread signals into those that are passed on, refused and dropped. This changes nothing.
 
     - A signal with start is passed on, unless it is an inherited one that must be dropped. Those have a backlog number
-      from 1 to `dropped_until`. The numbers increase as signals enter a backlog, and 0 means that a signal never did.
+      from 1 to `dropped_until`. The numbers increase as signals enter a backlog, and 0 means that a signal has none.
     - An update that is not passed on is refused, never dropped, because its caller is waiting for an answer.
     - A plain signal without start belongs to no group, and stays in the journal.
     """
@@ -312,9 +310,9 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
     into the backlog of `record` with `backlogs.add`, and afterwards pass that backlog to the record that this returns.
 
     Each signal in a backlog has an increasing *backlog number*. `dropped_until` is None for an ordinary next run, which
-    inherits the whole backlog. Otherwise, it is the highest backlog number of the dropped signals of a workflow that
-    has not failed and therefore cannot be retried. The new run then inherits the signals up to that number and fails
-    at once, so that an operator can retry it.
+    inherits the whole backlog. Otherwise, the run exists only to hold the dropped signals of a workflow that has not
+    failed and therefore cannot be retried. It inherits the signals up to the number `dropped_until` and fails at once,
+    so that an operator can retry it.
     """
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
     run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")

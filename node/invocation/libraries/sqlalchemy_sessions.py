@@ -94,8 +94,6 @@ class SessionScope:
     def __enter__(self) -> None:
         """Install the hooks that SQLAlchemy still lacks, and make this the current scope."""
         _scope_async_sessions()  # The application may have imported the asyncio extension since the last attempt.
-        # `_watch_sessions` adds event listeners. In a test mode, the attempt may run inside a listener of the caller's
-        # commit, while SQLAlchemy is iterating over them.
         if not self.is_in_test_mode:
             _watch_sessions()
         self._token = _scope.set(self)

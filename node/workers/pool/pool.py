@@ -862,7 +862,7 @@ class WorkerPool:
     def _send_failures(self) -> None:
         """Have a responsive shared worker log the failures of attempts that the peer has detected.
 
-        Only workers have the application's log handlers, so the failures stay queued until a worker is responsive. If
+        The application's log handlers are in the workers, so the failures stay queued until a worker is responsive. If
         the peer cannot run tasks or is stopping, it logs them itself.
         """
         if self.problem or self.supervisor.is_stopping:
@@ -921,7 +921,7 @@ class WorkerPool:
         self._schedule_check()
         now = time.monotonic()
         # Time during which the peer itself was frozen or starved says nothing about its workers, so a late check counts
-        # as at most `RECOVERY_CHECK_S`, the interval between checks while a worker is starting, stopping or silent.
+        # as at most `RECOVERY_CHECK_S`.
         elapsed_s = min(now - self._checked_at, RECOVERY_CHECK_S)
         self._checked_at = now
         self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
@@ -957,7 +957,7 @@ class WorkerPool:
         if self.supervisor.is_starting:
             late = [job for job in self._queue if job.has_waited(WORKER_WAIT_S, now)]
             for job in late:  # Until a worker is ready, `slots_for` keeps the peer from claiming these tasks again.
-                # `ISOLATED_TASK` is a placeholder name for all tasks that must run isolated, whatever their handlers.
+                # `ISOLATED_TASK` stands for all culprits and suspects that run alone, whatever their handlers.
                 self._handlers_awaiting_worker.add(ISOLATED_TASK if job.is_isolated_suspect else job.attempt.handler)
         else:
             late = [job for job in self._queue if job.has_waited(MAX_WAIT_S, now)]
@@ -1052,7 +1052,6 @@ class WorkerPool:
         for job in self._jobs.values():
             self._cancel(job, "draining")
         await wait_until(self._reported, self._is_drained, CANCEL_GRACE_S)
-        # An attempt may have stopped running without being reported, for example if `_on_finished` delays its failure.
         self._return_waiting(self._jobs.values(), "draining")
         await self._give_up_running()
 

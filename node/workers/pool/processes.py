@@ -129,7 +129,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Read the worker's greeting, and afterwards its messages. Kill a worker that sends an invalid one."""
-        if self._greeting is not None:  # The greeting is incomplete, and `_greeting` has the bytes received so far.
+        if self._greeting is not None:
             self._read_greeting(self._greeting + data)
             return
         try:

@@ -365,8 +365,8 @@ class WorkerSupervisor:
     def _must_scale_up(self) -> bool:
         """Return whether a peer that has scaled to zero needs a shared worker again.
 
-        It needs one if it has work for one, if a `problem` keeps it from running tasks, or if the application's start
-        hooks have not run for `START_HOOKS_INTERVAL_S`.
+        It needs one if it has work for one, if a `problem` keeps it from running tasks, or if the application has
+        start hooks and no shared worker has served for `START_HOOKS_INTERVAL_S`.
         """
         if self._needs_shared_worker() or self.problem:
             return True  # With a problem, the peer claims no task, so only a successful start can clear it.
@@ -552,7 +552,6 @@ class WorkerSupervisor:
             # If the shared worker has never had an attempt, the peer seems to run only isolated tasks, so the worker
             # merely uses memory. If it has had one, the peer runs both kinds and keeps a worker ready for each.
             return not last.assigned_count
-        # The worker stays if a schedule is due soon, because importing the application again costs more than idling.
         return self._settings.stops_last_worker and self.find_next_schedule_s() > SCHEDULE_SOON_S
 
     def _check_start(self, worker: Worker, now: float, elapsed_s: float) -> None:

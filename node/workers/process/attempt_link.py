@@ -95,7 +95,7 @@ class AttemptLink:
         """Send a handler's request to the peer and wait for the response.
 
         A request that is safe to repeat is sent again if it has timed out while the machine was paused. Workflows get
-        the task defaults from a cache, because each of their many attempts would ask for the same ones.
+        the task defaults from a cache.
         """
         if isinstance(request, GetValue | SaveCheckpoint):  # These are safe to repeat.
             return self._call_across_pause(request)

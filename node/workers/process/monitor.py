@@ -125,8 +125,9 @@ class Monitor:
         """Time out and interrupt the steps that are due, wake overdue workflows, and handle stuck steps.
 
         The event loop normally wakes a workflow whose timer is due, so the monitor does that only while the loop is
-        blocked. A *stuck* step has ignored its timeout or cancellation, and ends only with its process. If all attempts
-        wait only for such steps and the worker has its own process, they are stopped so that the peer kills the worker.
+        blocked. A step is *stuck* if it still runs `CLEANUP_S` after its timeout or after the end of its function. If
+        all attempts wait only for such steps and the worker has its own process, they are stopped so that the peer
+        kills the worker.
         """
         self.steps.check()
         if self.heartbeat.is_loop_blocked:

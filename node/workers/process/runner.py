@@ -334,8 +334,7 @@ class AttemptRunner:
 
         The attempt does not start if it was asked to stop while it was queued, if the worker is draining, or if the
         peer has *revoked* it, which means taken it back in order to run it elsewhere. The last two cases are both
-        reported as `no_free_thread`, even if a thread is idle, because this worker will give the attempt none. The peer
-        uses the same reason when it returns attempts that wait for a thread.
+        reported as `no_free_thread`, even if a thread is idle.
         """
         reason = active.context.peek_stop_reason()
         if not reason and (self._attempts.is_draining or not self._state.begin(active.slot)):

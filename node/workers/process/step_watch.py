@@ -110,7 +110,7 @@ class StepWatch:
         """Report the steps whose last threads have ended, and time out or interrupt the others when they are due.
 
         The steps of abandoned attempts are forgotten without a report. Each check also recomputes `is_urgent` and
-        `has_stuck_step`: it clears them, and `_check_running` sets them if a step needs an early check or is stuck.
+        `has_stuck_step`.
         """
         now = self._clock.now()
         steps = list(self._steps.values())
@@ -134,7 +134,7 @@ class StepWatch:
             step.time_out(self._format_stack(watched))
         if step.context.cancelled.reason:
             self._stop(watched, now)
-        # `stopped_at` is when the step was first asked to stop, or infinity. It then has `CLEANUP_S` to end.
+        # `stopped_at` is when the step was first asked to stop, or infinity if it has not been asked.
         is_stopping = watched.stopped_at <= now < watched.stopped_at + CLEANUP_S
         is_due_soon = watched.due_at - now < DUE_SOON_S
         # The monitor checks again sooner if any step is urgent.

@@ -56,8 +56,8 @@ class AttemptStopper:
         """Send a handler's stack to the peer, set its cancellation signal, and let the monitor interrupt it later.
 
         The stack is taken first, so that it shows where the handler was and not its cleanup. The peer reports the
-        attempt as stopping when it receives the stack. No stack is sent for an attempt that has not started, or that
-        only waits for a blocked event loop. The monitor interrupts a handler only if the worker's mode permits that.
+        attempt as stopping when it receives the stack. No stack is sent for an attempt that has not started. The
+        monitor interrupts a handler only if the worker's mode permits that.
         """
         if active.link.stopped_at:
             return  # It has been asked before, and keeps the first reason.

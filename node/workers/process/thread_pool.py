@@ -85,8 +85,7 @@ class ThreadPool:
 
     def serve(self) -> None:
         """Run jobs on the calling thread until the pool is closed or no longer needs the thread."""
-        # `_wait` blocks on this held lock until another thread releases it. `_wait` and `_run_next` release the pool's
-        # own lock while they wait or run a job.
+        # `_wait` and `_run_next` release the pool's lock while they wait or run a job.
         wake = threading.Lock()
         wake.acquire()
         with self._lock:
@@ -158,6 +157,6 @@ class ThreadPool:
         if self._idle:
             self._is_wakeup_pending = True
             self._idle.pop().release()  # Each idle thread waits on a lock of its own.
-        elif self._start_threads:  # The pool of an isolated worker starts no threads.
+        elif self._start_threads:
             # If the OS refuses the thread, the job waits until `ensure_thread` tries again or the peer takes it back.
             self._is_wakeup_pending = start_worker_thread(self.serve, f"quorate-worker-{self._threads + 1}") is not None

@@ -98,7 +98,7 @@ class Turn:
         elif self.state is TurnState.BLOCKED:
             wakeup = Wakeup.UNBLOCK  # The function waits on its own thread, which can continue.
         else:
-            # The turn is in use or borrowed. The holder checks this flag when it gives the turn up.
+            # The holder checks this flag when it gives the turn up.
             self._has_unseen_event = True
             return Wakeup.NOTHING
         self.state = TurnState.RUNNING

@@ -165,9 +165,9 @@ class WorkflowHosts:
     def check(self, *, is_idle: bool = False) -> None:
         """Do the periodic maintenance of the worker's workflows, without blocking.
 
-        Interrupt the evicted functions that take too long to unwind. End a thread shortage, during which idle
-        threads exit, once the operating system has refused no new thread for `THREAD_SHORTAGE_S`. Schedule a garbage
-        collection if one is due, which is sooner if the worker `is_idle`.
+        Interrupt the evicted functions that take too long to unwind. End a thread shortage once the operating system
+        has refused no new thread for `THREAD_SHORTAGE_S`. Schedule a garbage collection if one is due, which is sooner
+        if the worker `is_idle`.
         """
         now = time.monotonic()
         self._stop_overdue(UNWIND_S)
@@ -267,7 +267,7 @@ class WorkflowHost:
         """
         context = self.execution.context
         greenlet = self._active.link.greenlet
-        blocked = self._hosts.blocked_threads  # These threads only wait in a synchronous call, so they are skipped.
+        blocked = self._hosts.blocked_threads
         if self._interruption is None:  # The function is logged only once.
             threads = {} if self.execution.thread is None else find_threads(context, greenlet, blocked)
             if not threads:

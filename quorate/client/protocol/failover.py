@@ -332,7 +332,6 @@ class Failover:
         is_deleted = response.status == HTTPStatus.NOT_FOUND and self.request.method == "DELETE"
         if (is_conflict or is_deleted) and self.request.retry is RetrySafety.NOT_IDEMPOTENT:
             return True
-        # Some rejections, such as that of a revoked token, occur before the peer looks up the idempotency key.
         return ignores_earlier_attempts(response.to_error())
 
     def closed_error(self) -> QuorateError:

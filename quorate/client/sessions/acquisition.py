@@ -183,8 +183,7 @@ class Acquisition(SessionResource):
             if result.status in (STATUS_HELD, STATUS_WAITING):
                 self.session.run_in_background(self._withdraw)
         elif result.status == STATUS_WAITING:
-            # The lock was not yet granted when this poll was sent. A token ring limits how long it may be held, and
-            # `acquire` measures that limit from this time, which is the earliest at which the grant can have begun.
+            # The lock was not yet granted when this poll was sent.
             self._not_held_at = self._sent_at
             self._is_queued = True
         elif result.status == STATUS_HELD:

@@ -166,8 +166,7 @@ class AcquireBatcher:
     def _build_request(self, waiters: Batch) -> ClientRequest:
         """Build the long poll for a batch. The peer may delay its response by `wait_s`.
 
-        After a further `peer_timeout_s`, the client tries the next peer. Both times are limited to a fraction of the
-        session's TTL, so that the client reaches a working peer by the time that a dead holder's lock expires.
+        After a further `peer_timeout_s`, the client tries the next peer. `POLL_TTL_FRACTION` limits both times.
         """
         peer_timeout_s = min(PEER_TIMEOUT_S, self._ttl_s * POLL_TTL_FRACTION)
         wait_s = min(LONG_POLL_S, peer_timeout_s, *[waiter.poll_interval_s for waiter in waiters.values()])

@@ -203,7 +203,6 @@ class KeepaliveSession:
         """
 
         async def run() -> None:
-            """Send the cleanup request, ignore a cluster error, and stop tracking this background task."""
             try:
                 with contextlib.suppress(QuorateError):
                     await operation()

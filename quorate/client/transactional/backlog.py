@@ -82,8 +82,6 @@ class Backlog:
         Returns:
             False if no such submission has this ID, or if a relay is sending it.
         """
-        # The relay provides the table of submissions. It is None if this process does not submit transactionally, or
-        # has not set up its relay yet.
         relay = self._find_relay()
         return relay is not None and _find_table(relay).discard(submission_id)
 

@@ -207,9 +207,6 @@ class Round:
 
         If the request as a whole is permanently rejected, the cause may be a single row or the size of the batch, so
         each task is sent again by itself.
-
-        The outcome of a task is its ID or an error. `_find_original` raises that error, unless it only shows that an
-        earlier attempt has delivered the row.
         """
         try:
             answers = self._run(lambda core: requests.send_tasks(core, [each.request for each in batch]))

@@ -75,7 +75,7 @@ class Commit:
         self.is_done = False
         """Whether the commit has been reported. Until then, `Relay.find_uncommitted` returns the row."""
         self._on_commit = on_commit
-        """Starts the delivery. Its argument is true if the commit was reported before it actually happened."""
+        """Starts the delivery. Its argument is true if the commit may not have happened yet."""
 
     def __call__(self, *, is_early: bool = False) -> None:
         """`is_early` means that the framework has no event after the commit, so the row may not be visible yet."""

@@ -205,9 +205,8 @@ class SubmissionTable:
     def _select_due(self, now_ms: int, limit: int, *, skips_failing: bool = False) -> Sequence[Sequence[Any]]:
         """Return the ID, size and number of attempts of the oldest due rows.
 
-        With `skips_failing`, omit the rows that have failed more than once. A row that belongs to a stream must not
-        overtake others, so it is omitted if an earlier row of its stream is omitted, or if another round is sending an
-        earlier row of any stream. In the SQL, `t` is the row and `e` an earlier row of its stream.
+        With `skips_failing`, omit the rows that have failed more than once. A row is also omitted if it would overtake
+        an earlier one (see `_is_in_order`). In the SQL, `t` is the row and `e` an earlier row of its stream.
         """
 
         def is_ready(row: str) -> str:

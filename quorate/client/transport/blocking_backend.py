@@ -98,7 +98,6 @@ def start_thread(function: Callable[[], None]) -> None:
     token = object()
 
     def run() -> None:
-        """Call `function` in the new native thread, and then remove the thread from `_native_threads`."""
         # `_unpatched` is thread-local. It lets this thread create native threads and locks even after gevent's patch.
         _unpatched.start = start
         _unpatched.lock_class = lock_class
@@ -275,9 +274,6 @@ class BlockingBackend(Backend):
         An exception from a wait, such as `KeyboardInterrupt`, is thrown into the coroutine so that it can clean up.
         The same `except` clause sees the end of the coroutine, because `_resume` then raises `StopIteration` with the
         return value, or the exception with which the coroutine has failed.
-
-        A `TimeoutError` that the application raises during a wait, for example in a signal handler, arrives wrapped in
-        `_Interrupted`, so that the coroutine does not mistake it for an unresponsive peer and try again.
         """
         value: object = None
         error: BaseException | None = None

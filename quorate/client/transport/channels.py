@@ -250,7 +250,7 @@ class ChannelPool:
         """
         for state in list(self._endpoints.values()):
             for channel in list(filter(self._has_expired, state.idle)):
-                if state.take(channel):  # This removes it from `idle`, unless an OS signal handler has just done so.
+                if state.take(channel):
                     channel.close()
 
     def _on_failure(self, state: _EndpointState, *, is_new: bool) -> None:

@@ -371,8 +371,7 @@ class HttpTransport:
     ) -> ClientResponse:
         """Send `probe` and then `request` to one peer. If the probe fails, return the probe's response instead.
 
-        If the network loses only the responses, a client's keepalives would renew its lease without its knowledge. The
-        probe prevents that. It takes the request's headers and shard, so that both are routed in the same way.
+        The probe takes the request's headers and shard, so that both are routed in the same way.
         """
         probe = probe._replace(headers=request.headers, shard=request.shard)
         response = await self._send_to(endpoint, probe, timeout_s)
@@ -446,7 +445,6 @@ def _is_small_task_call(request: ClientRequest) -> bool:
         is_task_call = request.path.startswith(SUBMIT.path)
     else:
         is_task_call = request.path == SUBMIT.path
-    # `transfer_bytes` is the size of the large values that the peer must receive, send or check before it responds.
     return is_task_call and not request.transfer_bytes and len(request.body) <= SHORT_STREAM_BYTES
 
 

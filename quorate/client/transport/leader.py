@@ -35,10 +35,7 @@ class LeaderSearch:
         self._backend = backend
         self._send = send
         self._submissions = 0
-        """The number of submissions that a follower has answered by naming the leader.
-
-        No search starts before `MIN_SUBMISSIONS`, because it would cost a short-lived client more than it saves.
-        """
+        """The number of submissions that a follower has answered by naming the leader."""
         self._leader = ""
         """The peer ID that the latest search has looked for."""
         self._started_at = float("-inf")

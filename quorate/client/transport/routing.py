@@ -100,9 +100,9 @@ class ShardRouter:
     def route(self, request: ClientRequest) -> tuple[str, EndpointPool]:
         """Return the shard of a request, or "" if it is unknown, and the endpoints to try.
 
-        A request about the outbox goes to the peer that stored this client's latest entry, if there is one. For other
-        requests, the shard is that of the request's namespace or ID, or else `request.shard`, or else the configured
-        shard. A request whose shard is unknown uses the default endpoints.
+        In a sharded cluster, a request about the outbox goes to the peer that stored this client's latest entry, if
+        there is one. For other requests, the shard is that of the request's namespace or ID, or else `request.shard`,
+        or else the configured shard. A request whose shard is unknown uses the default endpoints.
         """
         # Each peer has its own outbox, so another peer would not find an entry that this client has just submitted.
         if self._outbox_pool is not None and request.path.startswith(reconciliation_api.LIST_OUTBOX.path):

@@ -47,8 +47,6 @@ class CompletionListener(Protocol):
 class TaskWaiter:
     """Notifies listeners when their tasks, which must belong to one shard, finish. Not thread-safe.
 
-    A *stream* is a background task that repeats the long poll for some of the tasks.
-
     A waiter with a `guard` is used from inside handlers. A handler that waits for a task of its own cluster could cause
     a deadlock, so such a wait fails with `WaitInHandlerError` unless the task has already finished.
     """
