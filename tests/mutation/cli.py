@@ -52,6 +52,9 @@ def main(names: tuple[str, ...], seeds: int, known: bool, jobs: int, output: str
         click.echo(f"{len(survivors)} of {len(results)} mutants survived: {', '.join(survivors)}.", err=True)
         click.echo("Add a checker, a profile or a directed scenario that catches each of them.", err=True)
         raise SystemExit(EXIT_SURVIVORS)
+    if stale := [result.mutant for result in results if result.is_stale]:
+        click.echo(f"These mutants no longer fit the code that they patch: {', '.join(stale)}.", err=True)
+        raise SystemExit(EXIT_SURVIVORS)
     click.echo(f"Every mutant was caught ({len(results)} of {len(results)}).", err=True)
 
 

@@ -3,8 +3,6 @@
 `tests/netsim/runner/test_seeds.py` checks that unmodified code passes the seeds that detect mutants.
 """
 
-import re
-
 import pytest
 
 from quorate.netsim.runner.profiles import PROFILES
@@ -17,8 +15,6 @@ from tests.mutation.scenarios.harness import SETUP, require
 SAFETY_DEFECTS = {f"S{number}" for number in range(1, 16)}
 MUTANTS_TO_CATCH = [name for name, mutant in MUTANTS.items() if mutant.scenarios or mutant.seeds]
 """The other mutants have only the runs of their checkers, which `test_injected_bugs.py` plays."""
-STALE_PATCH = re.compile("AttributeError|NameError|TypeError")
-"""Matches errors that mean a mutant no longer fits the code it patches. They do not count as detecting the bug."""
 
 
 @pytest.fixture(autouse=True)
@@ -35,7 +31,7 @@ def test_each_mutant_is_caught(name: str) -> None:
     assert not result.survived, f"{name} ({result.description}) survived {result.runs} runs"
     assert result.check
     assert result.text
-    assert not STALE_PATCH.search(result.text), f"{name} no longer fits the code that it patches: {result.text}"
+    assert not result.is_stale, f"{name} no longer fits the code that it patches: {result.text}"
 
 
 @pytest.mark.slow

@@ -302,9 +302,9 @@ class ReadyQueue:
             """Merge the sort keys of a namespace's selected queues, in the order of fair sharing."""
             classes_by_queue = among[namespace.name]
             return namespace.scheduler.iter_keys(
-                names=classes_by_queue,
-                keys_of=lambda queue: _merge_classes(classes_by_queue[queue.name], handler_names, select, fence),
-                weight_of=partial(weight_of, namespace.name),
+                classes_by_queue,
+                lambda queue: _merge_classes(classes_by_queue[queue.name], handler_names, select, fence),
+                partial(weight_of, namespace.name),
             )
 
         sort_keys = self._scheduler.iter_keys(among, merge_queues, lambda namespace: weight_of(namespace, ""))

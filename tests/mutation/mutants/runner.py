@@ -54,6 +54,11 @@ class MutantResult(msgspec.Struct, frozen=True, kw_only=True):
     def survived(self) -> bool:
         return not self.caught_by
 
+    @property
+    def is_stale(self) -> bool:
+        """Whether the error shows that the mutant no longer fits the code that it patches, which detects no bug."""
+        return any(name in self.text for name in ("AttributeError", "NameError", "TypeError"))
+
 
 def search_all(
     names: Sequence[str] | None = None,
