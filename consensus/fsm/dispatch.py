@@ -107,6 +107,7 @@ def start_erasure(store: Store, _command: commands.StartErasure) -> None:
 
 def report_erasure(store: Store, command: commands.ReportErasure) -> None:
     """Record that a peer has completed the latest erasure, and forget the peers that have left the cluster."""
+    # A report on an earlier erasure is ignored. The index 0 means that no erasure has ever started.
     if command.index and command.index == store.now.erasure_index:
         disks = store.now.erased_disks | {command.peer: command.disk}
         store.now.erased_disks = {peer: disk for peer, disk in sorted(disks.items()) if peer in command.members}
@@ -145,7 +146,7 @@ def _namespaces_created_in(command: Command) -> tuple[str, ...]:
         case SetNamespace():
             return (command.name,)
         case Pause(kind="namespace" | "queue"):
-            # A queue is named "namespace/queue" here.
+            # A pause names a queue as "namespace/queue".
             return (command.name.partition("/")[0],)
         case _:
             return ()

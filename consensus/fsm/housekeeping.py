@@ -65,9 +65,8 @@ class Housekeeper:
         `spent` is the part of the budget that the entry has already used to expire sessions.
         """
         store = self._store
-        # Most entries have no housekeeping, so this is a fast path. The jobs with `is_tracked` often have timers for
-        # later in their queues, and none of those timers is due before `quiet_until`. The other jobs have no work if
-        # their queues are empty.
+        # Most entries have no housekeeping. No tracked job is due before `quiet_until`, even if its queue has timers,
+        # and an untracked job has no work if its queue is empty.
         is_quiet = store.now.elapsed < store.timers.quiet_until
         if is_quiet and not any(self._untracked):
             return
@@ -78,6 +77,7 @@ class Housekeeper:
                 # A step returns False to be exempt from the budget (see `tombstones.expire`). None counts as a step.
                 if job.step(store, queue[0]) is not False:
                     steps_left -= 1
+        # `quiet_until` has passed, so compute the next one. While it lies ahead, `TaskTimers.expect` keeps it valid.
         if not is_quiet:
             store.timers.quiet_until = self._first_tracked()
 

@@ -56,8 +56,8 @@ def apply_once(store: Store, wrapper: IdempotentCommand, apply_command: Callable
         return repeat_result(known, command)
     store.check_lookup(wrapper.lookup_index)
     digest = hash_request(command)
-    # An update checks the history for its own key too, so it needs the lookup index. That is set after hashing, because
-    # it differs between the retries of one request.
+    # `send_signal` checks the lookup index too, for the key of an update. The command receives the index only after
+    # hashing, because the index differs between the retries of one request.
     if isinstance(command, SendSignal) and command.update_key:
         command = replace(command, lookup_index=wrapper.lookup_index)
     result = apply_command(store, command)

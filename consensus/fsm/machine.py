@@ -157,7 +157,7 @@ class StateMachine:
         if isinstance(batch, DecodedEntry):
             self._advance_time(batch)
             # `self.index` is still the index of the previous entry, because `_publish` runs last.
-            if not self.index:  # This is a new cluster's first entry, which alone sets the level without `RaiseLevel`.
+            if not self.index:  # A new cluster's first entry sets the feature level. Later ones need `RaiseLevel`.
                 now.level = max(now.level, batch.initial_level)
             if batch.expiry is not None:
                 expiry_steps = leases.expire(store, batch.expiry)
@@ -201,13 +201,12 @@ class StateMachine:
     def _apply_ops(self, ops: Iterable[Op], commands: Iterable[Command]) -> None:
         """Apply each operation once, and report its result unless its proposer has already received it.
 
-        `commands` has the decoded command of each operation. At the end, `_dedup.flush` stores the results, so that an
-        operation that reaches the log again is not applied twice.
+        `commands` has the decoded command of each operation.
         """
         store = self._store
         for op, command in zip(ops, commands, strict=True):
             if store.next_runs:
-                # An earlier command has passed signals to a run that must exist before this one can address it.
+                # The previous command has passed signals to a next run. Create that run, as `command` may address it.
                 start_next_runs(store)
             if (outcome := self._dedup.apply_once(op, command, apply_op)) is not ACKNOWLEDGED:
                 store.output.results.append((op.peer, op.incarnation, op.number, outcome))

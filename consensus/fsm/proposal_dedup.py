@@ -71,11 +71,12 @@ class ProposalDedup:
         """
         cache = self._caches.get(op.peer)
         session = self._store.sessions.records.get(op.peer)
-        newest = 0 if cache is None else cache.record.incarnation
-        if session is not None and session.incarnation > newest:
-            newest = session.incarnation
-        if op.incarnation < newest:  # The results of that process are gone, so this could be a duplicate.
-            return reject("superseded", incarnation=op.incarnation, peer=op.peer, current=newest)
+        latest_incarnation = 0 if cache is None else cache.record.incarnation
+        if session is not None and session.incarnation > latest_incarnation:
+            latest_incarnation = session.incarnation
+        # The results of an earlier process are not kept, so a duplicate of its operation could not be recognized.
+        if op.incarnation < latest_incarnation:
+            return reject("superseded", incarnation=op.incarnation, peer=op.peer, current=latest_incarnation)
         if cache is None and len(self._caches) >= MAX_PROPOSERS:
             return reject("too_many_proposers", limit=MAX_PROPOSERS)
         if cache is None or cache.record.incarnation != op.incarnation:

@@ -178,7 +178,7 @@ class ChildHandle(_HandleInBody):
         if (error := self.exception(timeout)) is not None:
             raise error
         # The conversion runs outside the body, so that its errors end the attempt instead of reaching the function.
-        is_replaying = self._workflow.is_replaying  # Read it now, because it is false in the block below.
+        is_replaying = self._workflow.is_replaying  # This property is always false in `outside_body`.
         with self._workflow.outside_body():
             return self._workflow.values.read_result(self._call, self._converter, is_replaying=is_replaying)
 
@@ -186,8 +186,8 @@ class ChildHandle(_HandleInBody):
         try:
             yield from self._workflow.until(self._call).__await__()
         except asyncio.CancelledError:
-            # As with an asyncio task, cancelling the wait cancels the call. That does not apply if the branch is
-            # cancelled only because the function has returned. Its children then keep running, which `spare` decides.
+            # As with an asyncio task, cancelling the wait cancels the call, with two exceptions. An inactive function
+            # can record nothing. A branch that is stopped because the function has returned spares its child task.
             branch = self._workflow.branch
             if self._workflow.is_active and (branch is None or not branch.spare(self._call)):
                 self.cancel()
@@ -295,11 +295,10 @@ class Body:
     def check_reads(self) -> None:
         """Raise `DivergenceError` if changed code has read something that differs from what earlier attempts saw.
 
-        There are two cases. The code has drawn more or fewer random values than before, so it gets other values from
-        now on. Or it has read an attribute that a deploy has added to the class of an error, and that the recorded
-        error lacks.
+        Either the code has drawn more or fewer random values than before, or it has read an attribute that a deploy has
+        added to the class of a recorded error.
 
-        If no earlier attempt has recorded how far a random generator had advanced at this moment, that is recorded now.
+        As a side effect, record how far each random generator has advanced, unless an earlier attempt has done so.
         """
         for stream in self._streams.values():
             stream.check()
@@ -420,8 +419,8 @@ class Body:
         except NoRoomError:
             self.execution.unwind(NO_ROOM)
         except ValueLostError as error:
-            # If this peer has lost its lease, the value may only be out of its reach. The attempt then ends without
-            # holding the workflow.
+            # If this peer has lost its lease, the value may only be out of its reach. `check_active` then raises
+            # `Unwind` to return the attempt, so that the workflow is not held.
             self.execution.context.give_up_if_lost()
             self.execution.check_active()
             self.execution.unwind(stall("value_lost", f"a recorded value is unavailable: {error}"))
@@ -469,8 +468,7 @@ class Body:
             change = describe_change(fields, was_raised_here=call.record.kind == "step")
             if change:
                 self.diverge(DivergenceError(f"{describe_call(call.record)} failed with {error.type}, but {change}"))
-        # The recorded error lacks any attribute that a deploy has since added to its class. The callback notes each
-        # failed read of such an attribute, so that it can be reported as a divergence.
+        # The callback lets `check_reads` detect the read of an attribute that a deploy has added to the error's class.
         return make_task_error(call.id, fields, functools.partial(self._note_new_attribute, call))
 
     def _keep_first_wording(self, call: Call, error: TaskError) -> TaskError:
@@ -581,7 +579,8 @@ class Body:
                 timer = self._start_timer(due_ms)
                 self.block(trigger, timer)
             if not trigger.has_fired:
-                self.count_poll(problem)  # This raises if the body keeps polling with a timeout of 0 and never blocks.
+                # The timer has fired, or the time was over before a timer was needed, as with a timeout of 0.
+                self.count_poll(problem)  # A loop of such waits would never let the replay advance.
                 raise TimeoutError(f"{problem} within {seconds:g} s")
 
         try:
@@ -594,7 +593,7 @@ class Body:
         """Request a timer. It belongs to the open sagas, so a retry that runs one of them again discards it."""
         self.check_active()
         self.check_awaited()
-        # A manual retry counts every timer after the error as a reaction, so a timer needs no `Call.handles_error`.
+        # Only the note in the exception is needed. A retry counts every timer after the error as a reaction to it.
         self._note_handled_error()
         timer = self.replay.calls.start_timer(due_ms, find_source_line())
         for saga in SAGAS.get():
@@ -640,7 +639,7 @@ class Body:
         normalized = normalize_request(request)
         args = normalized.get("args") or {}
         arguments = self._identify_arguments(args, converter)
-        # A failed dependency fails this call too, so code that reads this call's error has handled both failures.
+        # Without `run_after_failure`, a failed dependency fails this call, so reading this call's error handles both.
         dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
         # The arguments and context variables are copied now, because the body may change them before the call starts.
         if step is None:
@@ -785,7 +784,7 @@ class Body:
         return await start()
 
     def on_callback_done(self) -> None:
-        """Stop watching the latest coroutine. The function has kept it, and may still await, cancel or close it."""
+        """Stop watching the latest coroutine. If it has outlived a callback of the loop, the code has kept it."""
         self._last_coroutine = None
 
     def on_unawaited(self, coroutine: Any, *, is_statement: bool) -> None:
@@ -914,7 +913,7 @@ class Body:
         self.check_active()
         if signal._is_update:
             self.replay.messages.mark_as_update_name(signal.name)
-        # Peers check signals against the declared types. They lack this signal's type, so they must accept any value.
+        # Peers check signals against the declared types. For an undeclared signal, they must accept any value.
         if signal not in self.handler.declared_signals:
             self.execution.report.undeclared_signals[signal.name] = None
         if self.execution.driver.journal.needs_backlog(signal.name):
@@ -967,7 +966,7 @@ class Body:
             data = converter.encode_result(value, trusts_records=True)
         with self.outside_body():
             stored, size = self.values.store_reply(position, data)
-        # An error inside `outside_body` would end the attempt. This one is raised here so the function can catch it.
+        # The size is checked after `outside_body`, where the function can catch the error.
         if size > REPLY_MAX_BYTES:
             raise ValueError(f"the reply to {converter.name} has {size:,} bytes; the limit is {REPLY_MAX_BYTES:,}")
         self.answer(Replied(position, stored))
@@ -1066,8 +1065,8 @@ class Body:
         block = self.replay.sagas.enter(self.replay.calls.request_count)
         # A saga that a manual retry runs again may need new random values. `sagas.enter` has then changed the
         # workflow's random seed, which the generators behind `Context.random` and `Context.uuid` must adopt.
-        for generator in self._streams.values():
-            generator.follow_seed()
+        for stream in self._streams.values():
+            stream.follow_seed()
         # Note how far each generator has advanced. If the workflow fails, `plan_rewind` uses these marks to tell
         # whether the body has drawn random values since the saga began.
         block.random_marks = self._read_random_marks()
@@ -1104,8 +1103,8 @@ class Body:
         The caller waits for each yielded trigger: first for the end of the branches, and then for that of each call.
         """
         if self.loop is not None:
-            # `end` needs the branches in order to stop them, and the calls because a call may be running although no
-            # branch awaits it. It acts later, so the generator is lazy and includes the calls requested until then.
+            # Stopping the branches would miss a call that no branch awaits, so the ending gets the calls too. It acts
+            # once the loop is idle, and a generator, unlike a list, includes the calls that are requested until then.
             calls_to_cancel = (each for each in saga.started if isinstance(each, Call))
             yield self.loop.branches.end(scope=saga.started, calls=calls_to_cancel)
         # Cancel the calls that are still running. In an async body, these are the ones that `end` has left alone, such
@@ -1131,7 +1130,7 @@ class Body:
             call.cause = f"{described.type}: {described.message}" if described.message else described.type
         yield call
         interventions = self.execution.report.interventions
-        while call.outcome is not None and call.outcome.result is None:
+        while call.outcome is not None and call.outcome.result is None:  # The call has failed or was cancelled.
             error = call.outcome.error
             cause = "was cancelled" if error is None else f"failed with {error.type}: {error.text}"
             problem = f"the compensation {describe_call(call.record)} {cause}"

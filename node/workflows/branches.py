@@ -110,7 +110,7 @@ class Branch(asyncio.Task[Any]):
         asyncio does not report that a task has caught a cancellation and gone on. The only evidence is whether the
         branch is still handling a `CancelledError`, and `sys.exception()` shows that only while the branch itself runs.
         """
-        # These two apply only while a stop travels up the branch's stack, which is over by now.
+        # If a stop was travelling up the branch's stack (stage 3), it has been caught by now.
         self._is_just_stopped = False
         self._spares_children = False
         if self._stop_error is not None:
@@ -126,8 +126,6 @@ class Branch(asyncio.Task[Any]):
 
     def add(self, started: "Branch | Call") -> None:
         """Note a branch or call that this branch has started. No ending cancels one that a cleanup has started."""
-        # `is_cleaning_up` covers only this branch's own cancellation. The new work also belongs to a cleanup if the
-        # cleanup of another branch has started this one.
         belongs_to_cleanup = self.is_cleaning_up or self._is_part_of_cleanup
         if belongs_to_cleanup:
             self.cleanup.append(started)
@@ -215,21 +213,23 @@ class Branch(asyncio.Task[Any]):
         return super().cancel(msg)
 
     def add_done_callback(self, fn: Any, /, **options: Any) -> None:
-        """Register a callback. That of a `TaskGroup` is the only sign that the branch has joined a group."""
+        """Register a callback, and set `group_owner` if it is from a `TaskGroup`, which gives no other notice."""
         if isinstance(getattr(fn, "__self__", None), asyncio.TaskGroup):
             self.group_owner = self._branches.current
         super().add_done_callback(fn, **options)
 
     def uncancel(self) -> int:
-        """Withdraw a cancellation request, unless it is the only unhandled one and an ending waits to stop the branch.
+        """Withdraw a cancellation request and return how many remain, but keep the last one if a stop is due.
 
-        `asyncio.timeout` calls this after the cleanup of its block. If the request remains, the block raises
-        `CancelledError` instead of `TimeoutError`, and that error stops the branch for the ending.
+        An expired `asyncio.timeout` calls this after the cleanup of its block. If its request is kept, the block raises
+        `CancelledError` instead of `TimeoutError`, so the branch ends instead of going on in `except TimeoutError`.
         """
         if self.is_stop_due:
             unhandled_cancellations = self.cancelling() - self._handled_cancellations
+            # With 2 or more, another request remains anyway, and a timeout inside its cleanup must work as usual.
+            # With 0, the branch has already caught the cancellation and gone on, so no cleanup is ending.
             if unhandled_cancellations == 1:
-                return self.cancelling()
+                return self.cancelling()  # Refuse the withdrawal: the count stays as it is.
         return super().uncancel()
 
 
@@ -334,8 +334,7 @@ class Branches:
         if not is_idle and self._busy_callbacks < BUSY_CALLBACKS_MAX:
             return False
         self._busy_callbacks = 0
-        # The `guarded` branches ignore the cancellations that asyncio passes on from the branches that were stopped
-        # last. Those have all been passed on by now.
+        # asyncio has finished passing on the previous stops, so any further cancellation is a new request.
         self.guarded.clear()
         for ending in tuple(self._endings):
             if self._advance_ending(ending):
@@ -361,8 +360,7 @@ class Branches:
         Return whether the ending has completed or has stopped a branch.
         """
         branches = ending.list_branches()
-        # An ending also completes, without waiting for its remaining branches, once it has had to cancel deadlocked
-        # cleanups `DEADLOCKS_MAX` times.
+        # A deadlocked branch that catches every cancellation and waits again would keep the ending open forever.
         if not branches or ending.deadlocks >= DEADLOCKS_MAX:
             self._endings.remove(ending)
             ending.ended.fire(1)  # Any positive position marks a trigger as fired, and nothing reads this one.
@@ -449,5 +447,5 @@ def _find_cleanup_work(branches: Iterable[Branch]) -> set[Branch | Call]:
 
 
 def _can_wake(replay: Replay) -> bool:
-    """Return whether the body waits for anything that the journal can deliver."""
+    """Return whether the body waits for an operator's release, a signal or a call, which includes a timer."""
     return bool(replay.release.callbacks or replay.messages.list_awaited()) or replay.calls.is_any_awaited

@@ -72,7 +72,7 @@ class MemoryFiles(DetachedFiles):
 
 
 class _DryDriver(Driver):
-    """Delivers a journal that has been loaded, and ends the attempt at its end."""
+    """Delivers a loaded journal, and ends the attempt if the function still waits after the last entry."""
 
     on_blocked: Callable[[], None] = staticmethod(lambda: None)
 
@@ -102,14 +102,13 @@ class _DryBody(Body):
         super().__init__(handler, execution)
         self._run = run
         self._handles = weakref.WeakValueDictionary[str, ChildHandle]()
-        """The function can never read the result of a handle that it has dropped."""
+        """The handles by call ID. They are held weakly, because the function cannot read one that it has dropped."""
 
     def prepare(self, *args: Any, **kwargs: Any) -> Callable[[], Any]:
         """Prepare a call as usual, and keep its handle for `read_ahead`."""
         start = super().prepare(*args, **kwargs)
 
         def start_and_note() -> Any:
-            """Request the call, and keep the handle of a child whose result the function may read later."""
             handle = start()
             # The function can never read the result of a compensation, because only the saga receives its handle.
             if isinstance(handle, ChildHandle) and not handle._call.record.compensates:

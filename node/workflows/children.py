@@ -123,7 +123,7 @@ def stage_children(calls: Sequence[Call], buffer: EffectBuffer) -> ChildrenStage
 
 
 def _stage(call: Call, buffer: EffectBuffer) -> list[Ended]:
-    """Add a child to the buffer, or return its outcome if it will not be submitted."""
+    """Add a child to the buffer and return [], or return a list with its outcome if it is cancelled or rejected."""
     if call.is_cancelled:
         return [Ended(call.id)]
     buffer.exceeded = None  # The buffer sets this to the error that it raises if this child exceeds a limit.

@@ -69,7 +69,7 @@ class WaitWatch:
         if creator.f_globals.get("__name__") not in _PRIMITIVE_MODULES:
             return
         primitive = creator.f_locals["self"]
-        # asyncio has just bound the primitive to this loop, which would fail its other users. This undoes that.
+        # asyncio has just bound the primitive to this loop. Unbind it, or a wait on any other loop would fail.
         vars(primitive).pop("_loop", None)
         self._subjects[future] = _locate(f"an asyncio {type(primitive).__name__}", find_source_line())
         body_reference = vars(primitive).get(_CREATOR)  # It is missing if no body has created the primitive.

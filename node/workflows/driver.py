@@ -63,7 +63,7 @@ REPORT_MS = 2_000
 DECIDED_KINDS = ("argument", "result", "signal", "encoding")
 """The kinds of `Observed` records whose value a replay of the same code could decide differently."""
 IGNORED_PER_WRITE = 32
-"""The peer adds the whole record of each failed child to the command."""
+"""The most ignored children in one write. It is small, because the peer adds the whole task of each failed one."""
 HANDOVER_AFTER_MS = 30_000
 """An older attempt hands over to a new one when no step is running, so that its slot and its worker can be freed."""
 HANDOVER = "continuing in a new attempt"
@@ -169,7 +169,6 @@ class Driver:
             case StepTimedOut(call, stack):
                 self.steps.on_timed_out(call, stack)
             case StepRejected(call, error):
-                # The step has changed a variable of the body, so it fails without a retry.
                 self._has_rejected_step = True  # `_decide` then forces a replay, which restores the variable.
                 self.steps.on_ended(call, Failed(error, retry_override="fail"))
 
@@ -189,7 +188,7 @@ class Driver:
     # --- Actions ---
 
     def next_action(self) -> Action:
-        # The function is in the middle of its code and needs a signal of the backlog, so nothing else may happen.
+        # `Execution.load_backlog` is blocking the function. A replay does not wait there, so no other work may start.
         if self.wanted_signal:
             return self.journal.synchronize() or self.journal.load_backlog(self.wanted_signal) or Proceed()
         return self.complete_work() or self._decide()
@@ -209,7 +208,6 @@ class Driver:
         # If outside code has completed a future of the body, no replay could repeat what the body would do next.
         if self._report.loop is not None and (interference := self._report.loop.waits.interference):
             return self._suspend(None, interference, "deadlocked")
-        # `quorate.testing` can force a replay after a step, to find code that is not deterministic.
         is_replay_forced = self.forces_replay and self.steps.has_recorded_outcome and not self.steps.running
         # A step is rejected, and fails, if it assigns a variable of the body. The body may catch that error and go on,
         # so a replay must first restore the variable.
@@ -234,8 +232,9 @@ class Driver:
         if self._must_write(blocker):
             return self.journal.write()
         due_ms = self._replay.timers.next_due_ms
+        # Only an entry advances the workflow's clock, so a due timer needs a tick. A full journal has no room for one.
         if blocker is not Blocker.JOURNAL_FULL and due_ms is not None and due_ms <= self.journal.now_ms:
-            return self.journal.write([Tick()])  # Only an entry advances the workflow's clock.
+            return self.journal.write([Tick()])
         if blocker is None and (action := self._start_call()):
             return action
         return self._await_async_steps(blocker) if self.steps.running else self._end_idle_attempt(blocker)
@@ -299,6 +298,7 @@ class Driver:
             return True
         if will_start_step and not self.journal.has_reported_reads:
             return True  # If the workflow ended during the step, the signals that it has read would count as unread.
+        # A full journal starts no step, and the suspension that holds the workflow reports the awaited signals.
         if has_steps and not is_full and self._list_awaited() != self.journal.page.awaited:
             return True  # The cluster would list the wrong awaited signals for as long as a step runs.
         if (has_steps or is_full) and self._write_buffer.has_replies:
@@ -324,11 +324,11 @@ class Driver:
         """Submit the remaining children and write the remaining records. Return `Proceed` when that is done.
 
         The driver calls this again after each write. `final_records` is empty if the function has returned or
-        restarted. Two events can still overturn a return or a restart, and each makes this method return early:
+        restarted. In two cases, this method returns `Proceed` early, and `run.py` changes the outcome:
 
-        - The cluster has rejected a child. This sets `missing_child`, and the caller fails the workflow.
-        - A cancellation has arrived while children were waiting for capacity. This drops those children and sets
-          `has_dropped_children`. If the function has returned, the caller then cancels the workflow.
+        - The function has returned or restarted, but a child was rejected (`missing_child`). The workflow fails.
+        - The function has returned, but a cancellation has dropped children that were waiting for capacity
+          (`has_dropped_children`). The workflow is cancelled.
         """
         # Skip the entries that have arrived since the function ended. `how` is only text for a divergence error.
         self._replay.finish(how="")
@@ -337,15 +337,15 @@ class Driver:
         if self._calls.queued_children and self.children.is_waiting and self._replay.has_cancellation_from(position=0):
             self.has_dropped_children |= self._calls.drop_attached_children()
         if self.has_dropped_children and self._has_result:
-            return Proceed()  # The workflow cannot succeed without them, so the caller accepts the cancellation.
+            return Proceed()
         if self._calls.queued_children:
-            return self._start_work()
+            return self._start_work()  # `Replay.finish` has dropped all other queued calls, so only children start.
         if self._has_sent_final_records:
             return Proceed()
         if not final_records:
             self.missing_child = self._calls.find_missing_child()
             if self.missing_child is not None:
-                return Proceed()  # The caller fails the workflow.
+                return Proceed()
         return self._write_final_records(final_records)
 
     def _write_final_records(self, final_records: Sequence[Record]) -> Action:
@@ -366,8 +366,7 @@ class Driver:
             if not self._has_unreported_changes():
                 return Proceed()
         # If the whole buffer fits into one write, that write is the last and includes `final_records`. Otherwise,
-        # `write` leaves them out, and `_finish` calls this method again. The flag is set before the write is sent,
-        # because this method only returns the write, and `_finish` runs next after it.
+        # `write` leaves them out, and `_finish` calls this method again after that write.
         self._has_sent_final_records = self.journal.can_write_all
         # `FinalWrite` accepts only these types. The cancellation of a running child is urgent, and gets its own write.
         accepted = [each for each in buffered if isinstance(each, Observed | SignalSkipped | Replied | CallCancelled)]
@@ -438,7 +437,7 @@ class Driver:
         """
         if blocker is Blocker.JOURNAL_FULL:
             return self._suspend(None, "the journal has reached its limit in entries or bytes", "journal_full")
-        # A wait for a signal is recorded only when an attempt ends at it. After the write, the driver comes here again.
+        # A wait for a signal is recorded only if the attempt ends during it. This method runs again after the write.
         waits = self._replay.messages.list_unrecorded_waits()[: self._count_room()]
         if waits or self._write_buffer.records:
             return self.journal.write(waits)

@@ -164,8 +164,7 @@ class Execution:
         Returns:
             False if nothing was sent, so that the function must be woken after all.
         """
-        # The function's thread must take over if `_watch` has to check that a step has assigned no variable of the
-        # body, or if the function is unwinding, in which case `outcome` is set.
+        # Only the function's thread checks the variables that `_watch` covers, and an unwinding function sends nothing.
         if self._watch.is_active or self.outcome is not None:
             return False
         self._handle_events()
@@ -196,8 +195,9 @@ class Execution:
 
     @property
     def has_only_stuck_steps(self) -> bool:
-        """Whether the attempt would lose nothing if its worker were killed to end these steps. Any thread may ask."""
+        """Whether every running step is stuck, so that killing the worker would lose nothing. Any thread may ask."""
         steps = self.list_steps()
+        # An unhandled event or an unanswered write may have a step's outcome or timeout, which a kill would lose.
         is_at_rest = not self._inbox and self.driver.journal.request is None
         return is_at_rest and bool(steps) and all(step.is_stuck for step in steps)
 
@@ -218,7 +218,8 @@ class Execution:
     def work(self) -> Wait | None:
         """Carry out the driver's actions. Return None when the function can proceed, or else how long to wait.
 
-        A parked execution waits without a limit. If the attempt ends or the execution is evicted, raise `Unwind`.
+        If the attempt ends and the function can be cached, park the execution and return a wait without a limit. Raise
+        `Unwind` if the attempt ends in any other way, or if the execution is evicted.
         """
         # The body may assign its own variables, and no running step must be blamed for that.
         if self._has_body_run:
@@ -248,14 +249,13 @@ class Execution:
         """
         if not self.driver.journal.needs_backlog(name):
             return
-        # The driver now has the signal moved into the journal, and `work` returns None when the function can proceed.
         self.driver.wanted_signal = name
         while (wait := self.work()) is not None:
             self.host.block(wait.timeout_s)
         self.driver.wanted_signal = ""
 
     def await_driver(self) -> Generator[Wait, None, None]:
-        """Like `work`, but return only when the function can proceed."""
+        """Call `work` and yield its waits, until the function can proceed."""
         while (wait := self.work()) is not None:
             yield wait
 

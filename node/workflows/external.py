@@ -83,7 +83,7 @@ class ExternalCaller:
         queued = self._replay.calls.queued_children
         if parse_address(target) is None:
             return any(child.id == target for child in queued)
-        # The target is a key, which only a detached task can have. Any that was requested before this call may have it.
+        # The target is a key. A child cannot have one, but any detached task that was requested earlier may match.
         return any(child.record.kind == "detached" and child.number < call.number for child in queued)
 
     def on_staged(self, staged: ExternalStaged) -> None:
@@ -105,7 +105,7 @@ class ExternalCaller:
 
         1. The write had only records, or the journal is full: the workflow is suspended or held.
         2. The reason is in `DELAYING_REJECTIONS`: the call stays queued, and is made again after a delay.
-        3. The signal's target has ended, and has not rejected it before: the call stays queued for another lookup.
+        3. The signal's target has ended since its lookup: the call stays queued for another lookup, once per target.
         4. Otherwise, the rejection becomes the call's recorded error.
         """
         signal = staged.signal
@@ -118,9 +118,7 @@ class ExternalCaller:
         elif rejection.reason in DELAYING_REJECTIONS:
             self._delay(rejection.detail)
         elif rejection.reason == "already_ended" and signal is not None and signal.task != self._ended_target:
-            # The target has ended since the lookup. The call stays queued for another lookup, because a new run may
-            # have its key by now. A second rejection for the same task is final.
-            self._ended_target = signal.task
+            self._ended_target = signal.task  # The next lookup may find a new run that has the target's key.
         else:
             self.on_staged(_reject(self._replay.calls.queued_external[0], rejection))
 

@@ -32,7 +32,7 @@ BATCH_BYTES = 1024 * 1024
 RESEND_MS = 50
 CAPACITY_DELAY_MS = 1_000
 DELAYING_REJECTIONS = ("delayed", "stale_config")
-"""The rejections that never reach the function. After the second, the tasks must be built again."""
+"""The rejections that only delay a call, and never fail it. After "stale_config", its tasks must be built again."""
 
 OnAnswer = Callable[[Refused | None], None]
 """Receives the rejection of a write, or None if it was committed."""
@@ -86,7 +86,6 @@ class JournalClient:
         """Set when the attempt can no longer use the journal."""
         self._lag_ms = 0
         """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
-        # Tell the replay which published values the earlier attempts have already committed.
         self._replay.publications.on_committed(self._context.assignment.published_moments or {})
 
     @property
@@ -104,6 +103,8 @@ class JournalClient:
     def has_reported_reads(self) -> bool:
         """Whether the cluster knows of every signal that the function has read."""
         read = self._replay.messages.read_counts
+        # The first test covers the reads that earlier attempts have reported. The second is needed after a manual
+        # retry, when the cluster keeps the failed run's counts, which may be higher than those of this run.
         return read.total() == self.page.signals_read or read == self.reported.signals_read
 
     def report(self, written: int = 0) -> WorkflowStatus:
@@ -148,7 +149,7 @@ class JournalClient:
         return self.write() if self._replay.started is None else None
 
     def needs_backlog(self, name: str) -> bool:
-        """Return whether the next signal of a name is not in the journal yet."""
+        """Return whether the backlog has signals of a name, and none that has moved to the journal is still unread."""
         return name in self.page.backlog and not self._replay.messages.has_backlog(name)
 
     def load_backlog(self, name: str) -> Action | None:
@@ -170,7 +171,7 @@ class JournalClient:
     def write(self, records: Sequence[Record] = ()) -> Action:
         """Write the oldest buffered records. `records` follow them only if that empties the buffer."""
         if records and not self.can_write_all:
-            records = ()  # They must not overtake the buffer. The caller passes them again.
+            records = ()  # `records` must not overtake the buffer, so the caller has to pass them again later.
         return self._follow(self.prepare(records))
 
     def write_ignored(self, children: Sequence[TaskId], on_answer: OnAnswer) -> Action:

@@ -163,7 +163,7 @@ class _Loop:
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Stop the durable timer. `TimerHandle.cancel` calls this method."""
+        """Cancel the durable timer for `TimerHandle.cancel`, except during `close`, which must record nothing."""
         self._endless_timers.discard(id(handle))
         if (timer := self._timers.pop(id(handle), None)) is not None and not self.is_closing:
             self._replay.calls.cancel(timer)
@@ -229,6 +229,7 @@ class _Loop:
         return bool(suspended)
 
     def finalize_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        """Close an async generator in a new branch. Python also calls this hook when it frees an unfinished one."""
         if not self.is_closing:
             branch = self._start_branch(generator.aclose())
             branch.is_stopped = True  # Closing a generator is a cleanup, which an ending must not cancel.
@@ -321,8 +322,8 @@ def _reject_io(event: str, _arguments: object, io_events: frozenset[str] = _IO_E
     context = current_or_none()
     if context is None or context.workflow is None:
         return
-    modules = {find_package(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
-    if context.workflow.is_in_body and modules.isdisjoint({"logging", "structlog", "importlib"}):
+    calling_packages = {find_package(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
+    if context.workflow.is_in_body and calling_packages.isdisjoint({"logging", "structlog", "importlib"}):
         advice = "; to signal a workflow, use `quorate.current().signal`" if event == "quorate.client" else ""
         raise RuntimeError(f"a workflow cannot perform I/O ({event}), {_IO_ADVICE}{advice}")
 
@@ -342,8 +343,8 @@ def _report_unawaited(warn: Callable[[Any], None], coroutine: Any) -> None:
     """Replace Python's `warn` about a coroutine that was never awaited, so that the running body learns of it too."""
     if (context := current_or_none()) is not None and (body := context.workflow) is not None and body.is_in_body:
         body.on_unawaited(coroutine, is_statement=_is_discarding_call(sys._getframe(1)))
-    # `warn` would name this function as the place of the mistake. It is used only if Python has tracked where the
-    # coroutine was created, because its message then includes that traceback.
+    # `warn` would name this function as the place of the mistake, so the warning is issued for the caller instead. If
+    # Python has tracked the coroutine's creation (`cr_origin`), `warn` is better, because it shows that traceback.
     if coroutine.cr_origin is None:
         message = f"coroutine '{coroutine.__qualname__}' was never awaited"
         warnings.warn(message, RuntimeWarning, stacklevel=2, source=coroutine)

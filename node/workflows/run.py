@@ -58,7 +58,7 @@ def run_function(execution: Execution) -> Main:
     except Unwind:
         assert execution.outcome is not None
         outcome = execution.outcome
-    except GeneratorExit:
+    except GeneratorExit:  # Python is closing this generator, which must not yield again in `stop_steps`.
         raise
     # The worker must survive, also if the attempt is interrupted.
     except BaseException as exception:  # noqa: BLE001
@@ -121,8 +121,8 @@ def _read_arguments(body: Body, context: Context) -> Suspend | TaskError | None:
         return None
     if isinstance(problem, Suspend):  # For example, a large argument is unavailable.
         return problem
-    # The function has already run with these arguments, so a deploy has made them invalid. The workflow is held instead
-    # of failing, because it can continue once the deploy is rolled back.
+    # If the function has already run with these arguments, a deploy has made them invalid. The workflow is then held
+    # instead of failing, because it can continue once the deploy is rolled back.
     if body.replay.observations.has_progress:
         return stall("diverged", f"the code no longer accepts the workflow's arguments: {problem.message}")
     return problem
@@ -160,9 +160,9 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
     assert loop is not None
 
     def cancel() -> None:
-        """Cancel the main branch once. `main.cancel()` returns False if the branch has already ended."""
+        """Cancel the main branch, unless it has ended or a blocking call has already raised the cancellation in it."""
         if not body.has_seen_cancellation:
-            body.has_seen_cancellation = main.cancel()
+            body.has_seen_cancellation = main.cancel()  # This is False if the branch has ended.
 
     def deliver_event() -> Generator[Wait, None, None]:
         """Deliver the next event. During each wait, the loop gives up its thread, and may continue on another."""
@@ -177,7 +177,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
         """Run the loop until `trigger` fires. Deliver an event of the journal only when no callback is ready."""
         while not trigger.has_fired:
             execution.check_active()
-            # The branches that are being ended are cancelled here, between callbacks. That may fire the trigger.
+            # `advance` lets an ending cancel its branches or complete, which may fire `trigger`.
             if loop.branches.advance(is_idle=not loop.ready):
                 continue
             if not loop.ready:
@@ -230,8 +230,7 @@ def _skip_rest(body: Body, how: str) -> None:
     `how` says how the function has ended. It completes the sentence "but the code ...", as in "returned".
     """
     body.execution.check_active()
-    # A divergence in this block holds the workflow, and is not raised in the function.
-    with body.outside_body():
+    with body.outside_body():  # This turns a `DivergenceError` into a hold.
         body.check_reads()  # Changed code that has drawn other random values, for example, is a divergence too.
         body.replay.finish(how)
 

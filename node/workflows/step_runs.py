@@ -56,8 +56,7 @@ class StepRun:
         if self.is_async:
             self.context.cancelled.set("cancelled")
         elif self.take():
-            # `take` succeeds only once, so no thread can start the step now. None reports it as withdrawn.
-            self.report(None)
+            self.report(None)  # No thread can take the step any more. None reports it as withdrawn.
 
     def time_out(self, stack: str) -> None:
         """Fail the try, whatever it later returns, and ask it to stop. `stack` shows where it is."""
@@ -75,7 +74,7 @@ class StepRun:
     # --- A synchronous step ---
 
     def take(self) -> bool:
-        """Reserve the step for the calling thread. Return False if it has been withdrawn."""
+        """Reserve the step in order to run or withdraw it. Only the first call returns True."""
         return self._reservation.acquire(blocking=False)
 
     def invoke(self, run: CoroutineRunner) -> AttemptOutcome:

@@ -175,7 +175,7 @@ class StepScheduler:
         """Return the action that starts the queued async steps and the first synchronous step, or None.
 
         A step stays queued if it must wait for a cancelled step to stop. Return a journal write instead if a queued
-        step already has an outcome, or if the attempt could time out before one of the steps does.
+        step has a `delayed_outcome`, or if the attempt could time out before one of the steps does.
         """
         requested: Iterable[Call] = self._replay.calls.queued_steps.values()
         if self._asked_to_stop:
@@ -190,6 +190,7 @@ class StepScheduler:
                 return self.record()
         if self._needs_more_time(candidates):
             return self._journal.write()  # This restarts the attempt's timeout.
+        # No synchronous step is running, because the driver would otherwise still be in `await_synchronous`.
         self._synchronous = next((call for call in candidates if not call.payload.handler.is_async), None)
         calls = [call for call in candidates if call.payload.handler.is_async]
         # A step that crashed the worker of an earlier attempt has no outcome, so it may be among the first to start.
@@ -252,7 +253,7 @@ class StepScheduler:
         is_cancelling = self._replay.has_cancellation_from(self._replay.cursor)
         # The workflow can move to another peer only if that interrupts no other step.
         may_move = len(self.running) == 1 and (withdraw_in_ms <= 0 or self._journal.page.is_draining)
-        if is_cancelling or may_move or self._context.peek_stop_reason():
+        if is_cancelling or may_move or self._context.peek_stop_reason():  # An expired lease counts at once.
             self._asked_to_stop.add(call)
             return CancelSteps([call])  # This has no effect if the step has a thread by now.
         return self.wait(withdraw_in_ms) if withdraw_in_ms > 0 else self.wait()
@@ -290,7 +291,7 @@ class StepScheduler:
         """Write the outcomes that have arrived, if any.
 
         The cluster can reject side effects and large values, for example because of a quota. An outcome that has them
-        gets a write of its own, so that the rejection concerns only its step. Other outcomes share a write.
+        is the only such outcome in its write, so that a rejection identifies the step. Other outcomes are buffered.
 
         If a step was interrupted, for example because the attempt must stop, return the action that ends the attempt.
         """
@@ -299,7 +300,7 @@ class StepScheduler:
             call, outcome = self._outcomes[0]
             self.has_recorded_outcome = True
             if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects or find_blobs(outcome.result)):
-                if not journal.can_write_all:  # The outcome must not overtake the buffered records, which go first.
+                if not journal.can_write_all:  # The outcome must follow all buffered records, and they exceed a write.
                     return journal.write()
                 self._outcomes.popleft()
                 on_answer = partial(self._on_effects_answered, call, outcome)

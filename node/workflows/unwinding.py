@@ -24,9 +24,9 @@ class Unwinder:
         self._last: Unwind | None = None
         """The latest exception, once `_count` has reached `UNWIND_PATIENCE`. Its traceback shows who has caught it."""
         self._catcher: FrameType | None = None
-        """The frame that has caught the last exception but one. If it catches `_last` too, it is in a loop."""
+        """The frame that caught the exception before `_last`. A frame that catches both is taken to be in a loop."""
         self._trace: Any = None
-        """The trace function that the thread had, such as that of a debugger."""
+        """The thread's trace function, such as a debugger's, when `_count` reached `UNWIND_PATIENCE`. See `close`."""
 
     def create(self) -> Unwind:
         """Return the next `Unwind` exception, and break a loop that keeps catching them.
@@ -51,10 +51,7 @@ class Unwinder:
         return error
 
     def close(self) -> None:
-        """Reset the unwinder once the workflow's function has ended, and restore this thread's trace function.
-
-        After `UNWIND_PATIENCE` exceptions, `create` may install its own trace function to break the loop.
-        """
+        """Reset the unwinder once the workflow's function has ended, and restore this thread's trace function."""
         if self._count >= UNWIND_PATIENCE:  # Only then has `create` saved the trace function, and perhaps replaced it.
             sys.settrace(self._trace)
         self._count = 0

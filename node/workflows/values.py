@@ -62,7 +62,6 @@ class RecordedValues:
         if `is_accepted` says that a workflow has converted the argument for a call or a restart.
         """
         source = Observed("argument", argument.name[:TEXT_MAX])
-        # A body starts only after all of its arguments have been accepted.
         was_read = self._observations.has_progress
         if is_accepted or was_read or self._find(source):
             subject = f"the argument `{argument.name}`"
@@ -104,7 +103,8 @@ class RecordedValues:
     def read_result(self, call: Call, converter: Converter | None, *, is_replaying: bool = False) -> Any:
         """Convert the result of a call that has succeeded. The worker that produced it has already validated it.
 
-        `converter` is None for a call by name. `is_replaying` says that an earlier attempt has run the reading code.
+        `converter` is None for a call by name. `is_replaying` says that an earlier attempt has reached this place in
+        the journal. That attempt may have run older code, which need not have read the result.
         """
         assert call.outcome is not None
         stored = call.outcome.result or b""
@@ -112,14 +112,16 @@ class RecordedValues:
         subject = f"the result of {describe_call(call.record)}"
         codec = _UNTYPED if converter is None else converter.codecs.result
         if call.record.has_typed_result and isinstance(codec, AnyCodec):
+            # A deploy has removed the return annotation, so "1.50" would no longer become a `Decimal`, nor an object a
+            # dataclass. None, numbers, booleans and empty collections are assumed to be their own values, as is the
+            # None of `Order | None` or the [] of `list[Order]`.
             data = self._store.load(stored)
-            # A deploy has removed the handler's return annotation, so "1.50" would no longer become a `Decimal`.
             may_need_annotation = type(data) in (str, list, dict) and data not in ([], {})
             # A result with type tags is safe. It comes from the new code, and the tags replace the annotation.
             if may_need_annotation and TAG_BYTES not in encode_json(data):
                 raise DivergenceError(f"the code can no longer convert {subject}: its annotation has been removed")
-        # `was_read` makes `_restore` check that a result that the body saw as plain JSON is still plain JSON. A typed
-        # result is exempt, because the old code may never have read it, and would then have recorded no types either.
+        # With `was_read`, `_restore` takes a lack of recorded types to mean that the body saw plain JSON. For a typed
+        # result, that would report a false divergence if a deploy adds the first read of a `Decimal`, for example.
         was_read = is_replaying and not call.record.has_typed_result
         return self._restore(
             source, codec, lambda: self._store.load(stored), msgspec.json.decode, subject, was_read=was_read
@@ -238,7 +240,7 @@ class RecordedValues:
         was filled in. If that value cannot be encoded, the observation is marked as unverifiable instead.
         """
         value = convert_named(name, codec.decode, data)
-        if type(data) in codec.unchanged or isinstance(codec, AnyCodec):
+        if type(data) in codec.unchanged or isinstance(codec, AnyCodec):  # No validator or default has taken part.
             return value, source
         with contextlib.suppress(DivergenceError):
             # If a restoration of the original data gives the same value, no converted form is needed. A restoration
@@ -272,28 +274,23 @@ class RecordedValues:
             load: Returns the original data.
             parse: Parses a recorded form.
             subject: Names the value in an error.
-            was_read: Whether an earlier attempt has certainly given the value to the body.
+            was_read: Whether to assume that the body has seen the value as plain JSON, unless its types are recorded.
         """
         forms = list(self._find(source))
-        # A result was validated by the worker that produced it, so its original data is always the oldest form. An
-        # argument or signal is validated here, which may change it. If it has records, the first is the oldest form.
+        # The original data is the oldest form of a result, and of an argument that has needed no record. Otherwise, the
+        # records have every form: the original data is no fallback, because a validator may have changed the value.
         if source.kind == "result" or not forms:
             forms.insert(0, source)
         *earlier, latest = forms
 
         def restore(observed: Observed) -> tuple[Any, bool]:
-            """Convert one version of the value's JSON data to the current type.
-
-            Return the value, and whether a field that the data lacks has received its default.
-            """
-            # A record without a value stands for the original data, which `load` returns. If `is_verifiable` is
-            # false, the converted value had no JSON form to record, so the validators must make their changes again.
+            """Return the value of one form, and whether a field that the form lacks has received its default."""
             data = load() if observed.value is None else self._store.load(observed.value, parse)
+            # `is_exact` undoes the validators' changes, which a form normally includes already. An unverifiable value,
+            # such as a secret, could not be encoded. Only its original data exists, so the changes must apply again.
             value, has_new_fields = restore_value(
                 codec, data, subject, is_exact=observed.is_verifiable, validated=self.validated
             )
-            # Both checks raise `DivergenceError` if a deploy has changed the types in the value. The first covers a
-            # value that the body has read as plain JSON, for which no types are recorded.
             if was_read:
                 self._check_plain(source, data, value, subject)
             self._check_types(source, value, subject, is_annotated=not isinstance(codec, AnyCodec))
@@ -348,8 +345,7 @@ class RecordedValues:
         `source` identifies the value in the journal, and `subject` names it in the error. If `is_annotated` is true,
         the code declares the value's type, so a recorded tuple or set may become another type, such as a list.
         """
-        # The journal has the types in a separate observation. A value without such an observation is not checked.
-        for observed in self._find(_identify_types(source)):
+        for observed in self._find(_identify_types(source)):  # A plain or unread value has no such record.
             try:
                 ValueTypes(value).check(msgspec.json.decode(observed.value or b"{}"), is_annotated=is_annotated)
             except ConversionError as error:
@@ -363,9 +359,8 @@ class RecordedValues:
                 form = convert_named("", codec.encode, value, True)  # `True` allows references in the value.
         except ConversionError as error:
             raise DivergenceError(f"the defaults of the new fields in {subject} cannot be recorded: {error}") from None
-        # If the deploy is rolled back, the old code needs the value without the new fields. For a result, `_restore`
-        # always falls back to the original data. For an argument or signal, it tries only the records, so `source`,
-        # which stands for the original data, must be the first record.
+        # After a rollback, the old code needs the original data, for which `source` stands. Once an argument or signal
+        # has a record, `_restore` tries only the records, so `source` must become the first one.
         if source.kind != "result" and not self._find(source):
             self._observations.record(source)
         self._observations.record(self._attach(source, form))
@@ -389,7 +384,7 @@ class RandomStream:
         """The generator's position at the latest `check`."""
 
     def follow_seed(self) -> None:
-        """Begin a new sequence if a retry has changed the seed. The code may hold the generator, so it is kept."""
+        """Begin a new sequence if a retry has changed the seed. The body may hold `generator`, so reseed it."""
         if self._seed != self._replay.sagas.random_seed:
             self._seed = self._replay.sagas.random_seed
             self.generator.seed(self._seed + self._kind.encode())
@@ -424,5 +419,5 @@ class RandomStream:
 
 
 def _identify_types(source: Observed) -> Observed:
-    """Return the empty record that has the types of a value."""
+    """Return an observation without data, whose kind and name identify the record of the types in a value."""
     return Observed("types", f"{source.kind} {source.name}"[:TEXT_MAX], namespace=source.namespace)

@@ -234,6 +234,7 @@ class CallArguments:
         return self._has_only_defaults(data, old, completed)
 
     def _find_codec(self, name: str) -> Codec:
+        """Return the codec of an argument: that of its parameter, or else that of `**kwargs` or `*args`."""
         assert self._converter is not None
         codecs = self._converter.codecs
         variadic = codecs.var_keyword if name in self._keywords else codecs.var_positional
@@ -296,7 +297,7 @@ class CallArguments:
                     return False
             elif item != completed[key]:
                 # The new field differs from its default. That is acceptable only if a factory such as `uuid4` generates
-                # a different default each time. The factories `list` and `dict` do not.
+                # a different default each time. `generated` also has the fields whose factory is `list` or `dict`.
                 default_varies = key in self._traits.generated and completed[key] not in ([], {})
                 if not default_varies:
                     return False

@@ -141,8 +141,7 @@ class Messages:
         position = self._unread[name].popleft()
         self.read_counts[name] += 1
         self.read_bytes += len(encode(self._entries[position]))
-        # Messages from the backlog are read first. If any were left, one fewer is left now.
-        self._backlog_counts[name] = max(0, self._backlog_counts[name] - 1)
+        self._backlog_counts[name] = max(0, self._backlog_counts[name] - 1)  # The backlog is read first.
         return position
 
     def has_backlog(self, name: str) -> bool:
@@ -197,6 +196,7 @@ class Messages:
         return [self._waits[wait] for wait in waits if wait in self._waits and wait not in self._recorded_waits]
 
     def _identify_wait(self, name: str) -> TaskId:
+        """Return the ID of the wait for the next message of a name. All waits for that message share it."""
         return ulid.derive(self._task, f"signal/{name}/{self.read_counts[name]}", self._seed)
 
     def mark_as_update_name(self, name: str) -> None:

@@ -214,6 +214,7 @@ class Replay:
             # A tick before `Started` is a cancellation that a retry has replaced. The signals after it must still be
             # postponed, or the code would see them earlier than it did before the retry, and could take another path.
             is_or_was_cancellation = isinstance(event, CancelRequested | Tick)
+            # `_postponed` is empty until the cancellation, so the signals before that are delivered at once.
             if is_or_was_cancellation or (self._postponed and isinstance(event, Signalled)):
                 self._postponed.append(position)
             else:
@@ -257,12 +258,11 @@ class Replay:
         """Let the code see one entry. An entry that matches no case needs no action beyond being loaded."""
         entry = self.entries[position]
         match event := entry.event:
-            # An `Ended` with `retry_ms` ends only one try of a step. For a requested call, `calls.end` schedules the
-            # next try. For any other call, such an entry matches no case.
             case Ended() if (call := self.calls.by_id.get(event.call)) is not None:
                 if not call.has_fired:  # The first final outcome of a call stands.
                     self.calls.end(call, event, self.cursor)
-            case Ended(retry_ms=None):  # This is the final outcome of a call that the code has not requested yet.
+            # The code has not requested this call yet. Only its final outcome is kept, and not a step's earlier tries.
+            case Ended(retry_ms=None):
                 self.calls.keep_early_outcome(event.call, position)
             case Signalled() if not event.backlog_number:  # `load` has queued the signals of the backlog.
                 self.messages.deliver(event.name, position, self.cursor)
@@ -275,7 +275,6 @@ class Replay:
                 self.release = Trigger()  # A trigger fires only once, so the next release needs its own.
                 release.fire(self.cursor)
             case TimedOut():
-                # One step or a whole attempt has timed out. Mark the steps whose tries this may have ended.
                 self.calls.on_timed_out(event)
             case Retried():
                 # The code's clock has reached this retry, so new timers need no adjustment for the pause before it.
@@ -431,9 +430,8 @@ class Replay:
         # because the driver submits them even after a failure.
         detached = {call.id for call in requested if call.record.kind == "detached"}
         calls = [call for call in requested if self.recorded.has_any_round(call) or call.id in detached]
-        # The two lists differ only for a call that is being repeated, for example by an earlier retry. If the code has
-        # failed before the new round was recorded, the journal has only an old round. That record needs a plan, so the
-        # call is in `calls`. It has not been made again, so it is not in `started`.
+        # `started` omits a call that is being repeated, for example by an earlier retry, if the code has failed before
+        # the new round was recorded. The record of the old round still needs a plan, so that call stays in `calls`.
         started = [call for call in calls if self.recorded.has_current_round(call) or call.id in detached]
 
         # The code has recovered from a failed call only if it has then started another call or answered an update. If

@@ -169,7 +169,7 @@ class RequestedCalls:
         # A `CallCancelled` record makes the cluster cancel a submitted child, and shows readers of the journal that a
         # timer is not pending. Steps and unsubmitted children need none, because the driver ends them.
         needs_record = call.record.kind == "timer" or call.id in self._recorded.unfinished_children
-        if needs_record and call.id not in self._recorded.cancelled:
+        if needs_record and call.id not in self._recorded.cancelled:  # An earlier attempt may have written the record.
             self._write_buffer.add(CallCancelled(call.id))
 
     def observe(self, call: Call) -> None:
@@ -299,7 +299,7 @@ class RequestedCalls:
 
     @property
     def is_any_awaited(self) -> bool:
-        """Whether a callback waits for a call that can still end. A cancelled timer never fires."""
+        """Whether a callback waits for a call that can still end. Cancelled calls can, except for timers."""
         newest_first = reversed(self.by_id.values())
         return any(call.callbacks for call in newest_first if call.record.kind != "timer" or not call.is_cancelled)
 
@@ -314,7 +314,7 @@ class RequestedCalls:
     def find_awaited_children(self) -> set[TaskId]:
         """Return the unfinished children whose end lets the workflow continue."""
         unfinished = self._recorded.unfinished_children
-        if self.queued_children:  # A child that has not been submitted yet takes the place of whichever one ends.
+        if self.queued_children:  # These wait for capacity, which the end of any child may free.
             return set(unfinished)
         watched = set(itertools.chain(*self._blocking_waits))
         children = [self.by_id[child] for child in unfinished]

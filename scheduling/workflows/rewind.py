@@ -155,7 +155,7 @@ class FailedRun:
     """The calls that the journal has or will have, in the order of their requests."""
     succeeded: Set[TaskId]
     may_have_effect: Set[TaskId]
-    """The calls that have succeeded, that still run, or that have failed after a successful call of their own."""
+    """Successful calls, detached tasks, and children that still run or have failed after a successful call."""
     answers: Mapping[int, Answer]
     """The answered updates, by their positions in the journal."""
     compensated: Sequence[SagaBlock]

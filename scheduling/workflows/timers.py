@@ -112,7 +112,7 @@ class Timers:
         After a retry, the code may start a timer while its clock still shows the time before the failure. Such a timer
         counts from the retry, or it could expire as soon as the `Retried` entry is delivered.
         """
-        paused_ms = max(0, self._pending_retry_ms - self.now_ms)
+        paused_ms = max(0, self._pending_retry_ms - self.now_ms)  # This is 0 unless a retry is pending.
         return max(0, min(due_ms + paused_ms, MAX_MS))
 
     def on_retry_delivered(self, retried_ms: int) -> None:

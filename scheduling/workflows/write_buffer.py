@@ -27,7 +27,7 @@ class WriteBuffer:
         return any(isinstance(record, Replied) for record in self.records)
 
     def has_decisions_after(self, count: int) -> bool:
-        """Return whether a record beyond the first `count` is neither a call nor a reply, which a replay repeats."""
+        """Return whether a record beyond the first `count` might differ in a replay, as calls and replies do not."""
         later = itertools.islice(self.records, count, None)
         return not all(isinstance(record, Called | Replied) for record in later)
 

@@ -88,8 +88,8 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
     earlier ones must count towards the limits already.
     """
     check_owned(store, (command.namespace,))
-    # This limit is only for attempts. Their leases are named "<task>.<fence>", and a client session ID has no dot.
-    # It omits `preceding`, because staged arrivals have no lease and so never count towards it.
+    # Only attempts have this limit. Their leases are named "<task>.<fence>", and a client session ID has no dot.
+    # `preceding` is not added, because staged arrivals have no lease.
     if "." in command.lease and len(store.leases.requests.get(command.lease, ())) >= MAX_PER_ATTEMPT:
         raise Rejection("too_many_held", field="party", limit=MAX_PER_ATTEMPT)
     if len(store.barriers.arrivals.records) + preceding >= MAX_ARRIVALS:
@@ -193,18 +193,19 @@ def depart(store: Store, command: Depart) -> Done:
     generations = store.barriers.generations.records
     joined = generations[known.generation]
     if joined.state == "open" and not joined.entry_generation:
-        remove_party(store, known, has_withdrawn=True)  # The barrier is not complete yet.
+        remove_party(store, known, has_withdrawn=True)  # The party is still waiting for the others to arrive.
         return result_of(joined)
 
     # The party's arrival is in the entry phase of a double barrier or, after an earlier departure, in its exit phase.
-    leaving = generations.get(joined.exit_generation) if joined.exit_generation else joined
-    if leaving is None or not leaving.entry_generation:  # There is no exit phase to join.
+    exit_phase = generations.get(joined.exit_generation) if joined.exit_generation else joined
+    # There is no exit phase if its record has expired, or if the party has not passed the entry of a double barrier.
+    if exit_phase is None or not exit_phase.entry_generation:
         raise Rejection("not_inside", field="party", party=command.party, name=command.name)
-    has_departed = known.generation == leaving.number
-    if leaving.state == "open" and not has_departed:
-        _shorten_timeout(store, leaving, command.timeout_ms)
-        _add_arrival(store, leaving, known, command.key, party=known)
-    return result_of(leaving)
+    has_departed = known.generation == exit_phase.number
+    if exit_phase.state == "open" and not has_departed:
+        _shorten_timeout(store, exit_phase, command.timeout_ms)
+        _add_arrival(store, exit_phase, known, command.key, party=known)
+    return result_of(exit_phase)
 
 
 def _open_exit(store: Store, entered: BarrierGeneration) -> None:
@@ -232,7 +233,7 @@ def _end(store: Store, generation: BarrierGeneration, state: GenerationState, de
     """
     is_entry = generation.style == "double" and not generation.entry_generation
     opens_exit = state == "passed" and is_entry and generation.present > 0
-    # An `until` of 0 would mean that there is no timer.
+    # The minimum is 1, because an `until` of 0 means that there is no timer.
     retained_until = max(1, store.now.elapsed + generation.retention_ms)
     with store.barriers.generations.edit(generation):
         generation.state = state
@@ -273,23 +274,23 @@ def remove_party(store: Store, arrival: BarrierArrival, *, has_withdrawn: bool =
     departed. The barrier's `on_death` then decides what happens: `shrink` lets them continue without it, and `break`
     ends the generation as broken. In all other cases, only the party's arrival is deleted.
     """
-    generation = store.barriers.generations.records[arrival.generation]
+    joined = store.barriers.generations.records[arrival.generation]
     current = current_generation(store, arrival.namespace, arrival.name)
-    is_exit_phase = bool(generation.entry_generation)
-    was_waiting = generation.state == "open" and not is_exit_phase
-    if was_waiting and generation.on_death == "shrink":
+    is_exit_phase = bool(joined.entry_generation)
+    was_waiting = joined.state == "open" and not is_exit_phase
+    if was_waiting and joined.on_death == "shrink":
         _move_to_lease(store, arrival, "")  # The record is kept, so that the party can rejoin.
         arrival.is_lost = True
-        _adjust_parties(store, generation, present=-1, lost=1)
+        _adjust_parties(store, joined, present=-1, lost=1)
         return
     _drop_arrival(store, arrival)
     if current is None:  # No generation is in progress, so nobody waits for the party.
         return
-    was_inside = current.entry_generation == generation.number  # It has entered a double barrier, and has not left.
+    was_inside = current.entry_generation == joined.number  # It has entered a double barrier, and has not left.
     if not (was_waiting or was_inside):
         return
     if current.on_death != "break":
-        # The party has entered but not departed, so the exit phase has never counted it as present.
+        # A waiting party was handled above, so this party was inside. The exit phase has not counted it as present.
         _adjust_parties(store, current, present=0, lost=1)
     elif has_withdrawn:
         _end(store, current, "broken", coded("barrier.party_withdrew", party=arrival.party))

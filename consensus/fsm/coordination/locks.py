@@ -94,7 +94,8 @@ def _reacquire(store: Store, command: Acquire, ticket: LockTicket) -> Done:
     """Handle a request from an owner that already holds or waits for the lock: a retry or a reentrant acquire."""
     if ticket.is_revoked:
         raise Rejection("not_held.revoked", field="owner", kind=ticket.kind, name=ticket.name)
-    # A known idempotency key means a retry. The ticket has the parameters of only its first request to compare with.
+    # A known idempotency key means a retry. Only the first key can be checked for reuse, because the ticket does not
+    # store the parameters of reentrant acquisitions.
     if command.key in ticket.keys:
         if command.key == ticket.keys[0] and not _is_same_request(store, command, ticket):
             raise Rejection("key_reused", field="Idempotency-Key")
@@ -154,9 +155,9 @@ def _validate(store: Store, command: Acquire) -> None:
     for address in addresses:
         _validate_name(store, command, address)
     # The request takes its locks in order. Only its first wait can be checked now, and `grant` checks the later ones.
-    for number, address in enumerate(addresses):
+    for position, address in enumerate(addresses):
         if not is_free_for(store, address, command.share, command.priority):  # The request would wait for this lock.
-            if cycle := describe_deadlock(store, (command.lease, command.owner), address, addresses[:number]):
+            if cycle := describe_deadlock(store, (command.lease, command.owner), address, addresses[:position]):
                 raise Rejection("deadlock", field="name", cycle=cycle)
             return
 
@@ -280,10 +281,10 @@ def force_release(store: Store, command: ForceRelease) -> Done:
 
 
 def _revoke(store: Store, ticket: LockTicket) -> None:
-    """Tell a holder to give up its lock. The lock stays taken until it has, or until its lease ends."""
+    """Tell a holder to give up its lock. The lock stays taken, because the holder may still be using it."""
     with store.locks.tickets.edit(ticket):
         ticket.is_revoked = True
-    # Only a client session is notified in this way. The lease of an attempt has no session record.
+    # The leader then starts a timer, and releases the lock itself after the session's TTL. An attempt has no TTL.
     if ticket.lease in store.leases.client_sessions.records:
         store.output.changed_clients.append(ticket.lease)
 

@@ -146,11 +146,12 @@ def release_attempt_locks(store: Store, lease: str) -> None:
     `lease` is the ID under which the attempt owns them. It is made of the task ID and the attempt's fencing token.
     """
     for number in list(store.leases.requests.get(lease, ())):
-        # Tickets and barrier arrivals are numbered by the same counter, so `number` can belong to either.
+        # `number` belongs to a ticket or a barrier arrival. A ticket may be gone already, because removing one ticket
+        # of a partly granted request removes the others too.
         ticket = store.locks.tickets.records.get(number)
         if ticket is not None:
             remove_ticket(store, ticket, "released")
-        elif number in store.barriers.arrivals.records:  # Otherwise, it was removed with another lock of its request.
+        elif number in store.barriers.arrivals.records:
             store.leases.orphan_request(number)
 
 

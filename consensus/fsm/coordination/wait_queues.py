@@ -100,7 +100,7 @@ def find_holder(store: Store, address: PrimitiveKey, fence: int, numbers: list[i
     must check the owner of the result.
     """
     if not fence:
-        return None  # It would match a waiter.
+        return None  # A token of 0 would match a waiter.
     # A lock may have many holders and an owner many locks, but rarely both. Search the shorter list.
     for number in min(store.locks.index.holders.get(address, []), numbers, key=len):
         ticket = store.locks.tickets.records.get(number)
@@ -222,7 +222,7 @@ def _remove_one(store: Store, ticket: LockTicket, kind: str, detail: Detail) -> 
         detail = "" if primitive.broken is None else primitive.broken.reason
     emit(store, kind, ticket, detail)
     if ticket.fence and ticket.delay_ms and kind == "lost":
-        # A holder that has lost its lease may not know it yet, so the lock stays unavailable for `delay_ms`.
+        # A holder, unlike a waiter, may still use the lock after losing its lease, so others wait for `delay_ms`.
         with store.locks.primitives.edit(primitive):
             primitive.delayed_until = max(primitive.delayed_until, store.now.elapsed + ticket.delay_ms)
     close_if_idle(store, primitive)
@@ -302,7 +302,7 @@ def propagate_priority(store: Store, ticket: LockTicket) -> None:
     visits_left = MAX_INHERITANCE_VISITS
     for waiter in boosted:  # Breadth-first search: the list grows during iteration.
         for holder in holders_of(store, waiter.address, MAX_INHERITANCE_VISITS):
-            # Visit every ticket of the holder's owner (its `party`). A ticket without a fencing token is waiting.
+            # Visit every ticket of the holder's owner. The list is copied, because `edit` changes the index.
             for number in list(store.locks.index.parties[holder.party]):
                 if not visits_left:
                     return

@@ -82,7 +82,7 @@ def expire_recent(store: Store, timer: tuple[int, int]) -> None:
     """Remove an archived record from the replicated state. From now on, only a search of the history finds it.
 
     `timer` is the record's item in the index `recent_expiry`. The removal is postponed while the record's name is the
-    idempotency key of a staged task, which is a task that has been committed but does not exist yet.
+    idempotency key of a staged task, which is created later if its parent's attempt commits.
     """
     _, end_seq = timer
     recent_records = store.history.recent_records
@@ -253,11 +253,7 @@ def _is_closed_journal(record: WorkflowRecord, chunks: Sequence[JournalChunk]) -
 
 
 def _install(store: Store, copy: ArchiveCopy, archive: TaskArchive) -> None:
-    """Put a task's archive back into the replicated state.
-
-    The journal (a workflow record and its chunks of entries) and the checkpoints return to their own tables. `copy` is
-    the record that tracks the restored archive, and it holds the dependency results itself.
-    """
+    """Return an archive's journal and checkpoints to their tables, and store its dependency results in `copy`."""
     copy.dependencies = archive.dependencies
     store.history.archive_copies.put(copy)
     if archive.workflow is not None:

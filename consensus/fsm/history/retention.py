@@ -269,8 +269,7 @@ def _add_usage(store: Store, share: HistoryShare, block: HistoryBlock, footprint
     The caller must have marked the share as changed with the table's `touch`. The share is then updated in place,
     because the table's `edit` would index the whole share again for every task that ends.
 
-    Only the block counts dropped signals and named records. A named record is a row that is not a task and is looked up
-    by name, such as the outcome of an update (see `archive`).
+    Only the block counts dropped signals and named records.
     """
     size_bytes = footprint.size_bytes
     tasks = footprint.tasks
@@ -361,12 +360,12 @@ def find_block(store: Store, footprint: Footprint) -> HistoryBlock | None:
     share = store.history.shares.records.get((footprint.is_failure, footprint.namespace))
     if share is None:
         return None
-    # Find the first block that ends at or after the rows. If their own block has expired, this one begins after them.
     position = bisect_left(share.blocks, footprint.last_seq, key=_last_seq_of)
     if position == len(share.blocks):
         return None
     block = share.blocks[position]
-    # The second comparison rules out a reversed range, because a footprint can come from a command.
+    # If the rows' own block has expired, `block` is a later one, which fails the first comparison. The second rules out
+    # a reversed range, because a footprint can come from a command.
     return block if block.first_seq <= footprint.first_seq <= footprint.last_seq else None
 
 
@@ -390,8 +389,7 @@ def delete_rows(store: Store, footprint: Footprint) -> None:
     _add_usage(store, share, block, footprint, -1)
     for end_seq in footprint.end_seqs:
         _mark_purged(store, share, end_seq)
-        # `end_seq` is the row's sequence number in the history. The replicated state may still have the row's blob
-        # references, or a copy of it, under that number.
+        # The replicated state may still have the row's blob references, or a copy of the row.
         for table in (store.history.blob_rows, store.history.recent_records):
             if end_seq in table.records:
                 table.drop(end_seq)

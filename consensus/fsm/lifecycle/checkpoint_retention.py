@@ -19,7 +19,7 @@ def discard_unneeded(store: Store, task: TaskId, state: State) -> None:
     with store.checkpoints.edit(record):
         # A closed record no longer counts against the size limit.
         record.is_closed = True
-        record.resumable = state is State.FAILED  # Only a failed task can be retried.
+        record.resumable = state is State.FAILED  # Only a failed task keeps checkpoints for a retry.
         if state is State.SUCCEEDED:
             # `final` is the number of the checkpoint that was committed with the result, if there is one.
             record.saved = [saved for saved in record.saved if saved.number == record.final]

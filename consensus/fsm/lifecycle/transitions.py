@@ -225,8 +225,8 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
     report adds the handler's stack to the task's error.
     """
     session = store.sessions.records.get(task.peer) if task.state is RUNNING else None
-    # Without the session in which the attempt has started, nobody would report the stop. A task has at most one record
-    # in `stopping`, and an existing one is kept.
+    # Without the session in which the attempt has started, nobody would report the stop. An existing record in
+    # `stopping` belongs to a handler that has not stopped yet, and replacing it would release that handler's resources.
     if session is None or session.incarnation != task.incarnation or task.id in store.stopping.records:
         return
     attempt = StoppingAttempt(

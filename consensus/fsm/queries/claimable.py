@@ -151,12 +151,12 @@ class ClaimableTasks:
         if not (added or removed or store.changes.obstacles):
             return
         self._changed_pools.clear()
-        # First follow the tasks that have come and gone, and then the changes that concern whole classes.
         # A class's `code` records which peers lack the code for each task. It is None if all tasks need the same code.
         for key, task_class in removed.items():
             if (code := statuses[task_class].code) is not None:
                 code.remove(key)
         for key, task_class in added.items():
+            # A class that was empty has no status yet. `_resize` creates one, whose scan covers all of its tasks.
             if (status := statuses.get(task_class)) is not None and status.code is not None:
                 status.code.add(key)
         for task_class in dict.fromkeys([*removed.values(), *added.values()]):
@@ -166,7 +166,6 @@ class ClaimableTasks:
             statuses[task_class].code = self._begin_code_checks(task_class)
         for task_class in self._list_classes_in(store.changes.obstacles):
             self._evaluate(task_class)
-        # The leader announces the commit at once if a changed pool still has claimable tasks.
         self.has_news |= not self._changed_pools.isdisjoint(self.counts)
         self._forget_changes()
 
@@ -316,7 +315,6 @@ class ClaimableTasks:
         resources in `awaited`. A change in one of `scopes` can alter either. Empty values remove the class from
         `_awaited` and `_by_scope`. The caller must then update the counts with `_count`.
         """
-        # `_awaited` counts the classes that wait for each scope. Adjust it for those that this class gains or loses.
         for scope in awaited ^ status.awaited:
             if scope in awaited:
                 self._awaited.adjust(scope, 1)

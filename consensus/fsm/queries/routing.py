@@ -96,6 +96,7 @@ class ArgumentRouter:
         record = self._store.handlers.records[handler]
         # The argument "" is the version, and stands for the oldest one (see `Declaration.of_version`).
         accepts = {item.peer: _accepts(record.declaration_on(item.peer), "", args) for item in self._serving(handler)}
+        # `peer` is missing if it has no session or lacks the handler. It is then not known to reject the arguments.
         return not accepts.get(peer, True) and any(accepts.values())
 
     def route(self, task: Task) -> Route | None:
@@ -226,8 +227,8 @@ class ArgumentRouter:
         # A route maps each peer to "" if it uses the version in `versions`, or else to the one that it uses instead.
         route = {peer: "" for peer in with_version if _accepts(record.declaration_on(peer), versions[peer], args)}
         if not route and with_version:
-            # The selected version rejects the arguments on every peer. A rollout that is in progress has an old and a
-            # new version of the handler, and may allow the task to use the other one.
+            # Every peer with the selected version rejects the arguments, so try the other version of a rollout. A
+            # version that no peer provides is no reason to switch, because it may well accept the arguments.
             for session in serving:
                 for version in allowed_versions(store, task, session):
                     if _accepts(record.declaration_on(session.peer), version, args):
@@ -239,7 +240,7 @@ class ArgumentRouter:
 
 
 def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
-    """Return a key that changes whenever the handler, version or arguments of a task may have changed.
+    """Return the key under which the route of a task is cached.
 
     The key has the task ID, whether the task's failure handler has taken the place of its handler, and the number of
     timeline events if the task is a workflow.

@@ -117,6 +117,7 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
     # If the first attempt has a fencing token, it started before the network partition and is already counted.
     uncounted_attempts = offline_result.attempts - 1 if offline_result.fence else offline_result.attempts
+    # `started_attempts` omits a withdrawn claim, so the sum can be below `task.attempt`, which must never decrease.
     task.attempt = max(task.attempt, task.started_attempts + uncounted_attempts)
     task.delegated = False
     task.failures += offline_result.attempts - 1  # All attempts before the last one have failed.

@@ -171,8 +171,7 @@ def decide(store: Store, conflict: ConflictRecord) -> None:
     elif cluster is None or conflict.cause == "key_reused":
         conflicts.settle(store, conflict, "cluster")  # The cluster has no task that could take the result.
     elif conflict.island.state is FAILED or _has_majority(store, conflict):
-        # A failed attempt that may have had effects was interrupted, and has no result to keep. With `keep_majority`,
-        # the majority's outcome wins.
+        # The minority's attempt was interrupted and has no result to keep, or `keep_majority` favors the cluster.
         conflicts.settle(store, conflict, "cluster")
     elif cluster.state is FAILED or (rule == "keep_first" and cluster.state not in TERMINAL_STATES):
         accept_island_result(store, conflict)  # The cluster's attempt has failed, or will end after the minority's.

@@ -52,8 +52,8 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
     """
     task = find_in_state(store, offline_result) or _from_history(store, offline_result)
     if task is None:
-        # `new` is set only for a task that was submitted without a quorum. The cluster has had that task too if it has
-        # a tombstone, which the lookups above miss if it holds only a result for dependents.
+        # `new` is set only for a task that was submitted without a quorum. Even such a task is not new if it has a
+        # tombstone. `find_in_state` returns None for a tombstone that holds only a result for dependents.
         is_new = offline_result.new is not None and offline_result.task not in store.history.tombstones.records
         return TaskMatch(None, None if is_new else "gone")
     if offline_result.new is not None and task.id != offline_result.task and task.digest != offline_result.new.digest:
@@ -146,7 +146,7 @@ def create(
     store.now.reconciled += 1
     task = match.task
     # The namespace, handler and principal come from the cluster's record, if there is one.
-    known = task if task is not None else offline_result.new
+    task_or_request = task if task is not None else offline_result.new
     # The policy comes from the submission with which the uploaded attempt ran.
     submitted = offline_result.new or task
     options = DEFAULT_OPTIONS
@@ -156,8 +156,8 @@ def create(
         store.now.reconciled,
         episode.key,
         offline_result.task if task is None else task.id,
-        "" if known is None else known.namespace,
-        "" if known is None else known.handler,
+        "" if task_or_request is None else task_or_request.namespace,
+        "" if task_or_request is None else task_or_request.handler,
         match.cause,
         options.on_conflict,
         _island_side(offline_result),
@@ -167,7 +167,7 @@ def create(
         record=encode(task) if task is not None and task.state in TERMINAL_STATES else b"",
         options=options,
         phase="needs_intervention",  # The caller then applies the policy, which can change this.
-        principal="" if known is None else known.principal,
+        principal="" if task_or_request is None else task_or_request.principal,
     )
     store.reconciliation.conflicts.put(conflict)
     episode.conflicts += 1

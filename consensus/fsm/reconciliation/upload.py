@@ -29,11 +29,11 @@ def reconcile(store: Store, command: Reconcile) -> Done:
     """
     episode = store.reconciliation.episodes.records.get((command.episode.peer, command.episode.started_ms))
     # The peer numbers the results of one partition from 0, and `command.first` is the number of this batch's first.
-    uploaded = 0 if episode is None else episode.uploaded
-    if command.first > uploaded:
-        raise Rejection("gap", field="first", first=command.first, received=uploaded)
+    already_applied = 0 if episode is None else episode.uploaded
+    if command.first > already_applied:
+        raise Rejection("gap", field="first", first=command.first, received=already_applied)
     # The peer may repeat results whose acknowledgement it has missed.
-    fresh = command.results[uploaded - command.first :]
+    fresh = command.results[already_applied - command.first :]
     if any(outcome_of(offline_result) is None for offline_result in fresh):
         raise Rejection("malformed.offline_outcome", field="results")
     if any(offline_result.new is not None and offline_result.new.id != offline_result.task for offline_result in fresh):
@@ -46,18 +46,17 @@ def reconcile(store: Store, command: Reconcile) -> Done:
     outcomes = ["duplicate"] * (len(command.results) - len(fresh))
     store.reconciliation.episodes.touch(episode.key)
     for offline_result in fresh:
-        # The first new result was checked above. A later result cannot reject the command, because the state has
-        # already changed, so the command returns the outcomes that it has so far.
-        is_later_result = episode.uploaded > uploaded
+        # The first new result was checked above. After it, the state has changed, so the command cannot be rejected.
+        is_later_result = episode.uploaded > already_applied
         if is_later_result and rejection_of(_check_admissible, store, command, offline_result):
             return Done(outcomes)
         outcomes.append(_reconcile_one(store, episode, offline_result))
         episode.uploaded += 1
-    # `uploaded_stamp` is 0 until the peer's last batch has been applied.
+    # Each batch describes the partition anew: when it healed, and which peers were reachable. `uploaded_stamp` is set
+    # once the upload is complete. The description is then final, unless a restarted peer brings further results.
     if fresh or not episode.uploaded_stamp:
-        # The network partition may have continued since the first upload, so update its details. A command that only
-        # repeats results of a completed upload leaves them as they are.
         episode.episode = command.episode
+    # A peer repeats its last batch if it has missed the reply. That must not move the time of completion or expiry.
     if command.last and not episode.uploaded_stamp:
         episode.uploaded_stamp = store.now.stamp
         # The count stays the same, but the call closes the episode if it has no open conflict, which starts its expiry.
@@ -104,9 +103,10 @@ def _check_admissible(store: Store, command: Reconcile, offline_result: OfflineR
     """Reject a result that cannot be applied now, but that the peer can upload again later."""
     if conflicts.is_full(store):
         raise Rejection("too_many_conflicts", limit=conflicts.CONFLICTS_MAX)
-    # A result for another shard could never be applied here, so it passes, and `_reconcile_one` reports it as rejected.
+    # `check_owned` makes the peer retry if this shard is inactive or replaced. A result for another shard skips the
+    # check, or the peer would retry it forever. `_reconcile_one` reports that result as rejected.
     if offline_result.new is not None and not _is_foreign(store, offline_result):
-        check_owned(store, (offline_result.new.namespace,))  # If the shard is not active yet, the peer retries.
+        check_owned(store, (offline_result.new.namespace,))
     # If the result's task is not in the state, it may have ended, so the peer has searched its history for it.
     # `check_lookup` rejects a search that is too old, because it could have missed a task that has left the state.
     if find_in_state(store, offline_result) is None:

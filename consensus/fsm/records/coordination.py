@@ -246,7 +246,7 @@ class BarrierGeneration(msgspec.Struct, array_like=True, gc=False, forbid_unknow
     since: HlcTimestamp
     present: Count = 0
     lost: Count = 0
-    """Number of parties that are no longer awaited because their lease ended."""
+    """Number of parties that are no longer awaited, because their lease has ended or they have withdrawn."""
     state: GenerationState = "open"
     detail: Detail = ""
     entry_generation: Count = 0
@@ -278,7 +278,7 @@ class BarrierArrival(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     since: HlcTimestamp
     principal: str
     is_lost: bool = False
-    """Whether the participant's lease has ended. The barrier no longer waits for it, but it may rejoin."""
+    """Whether the party has withdrawn or its lease has ended. The barrier no longer awaits it, but it may rejoin."""
 
     @property
     def address(self) -> PrimitiveKey:

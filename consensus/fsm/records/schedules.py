@@ -79,6 +79,7 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     @property
     def has_releasable_run(self) -> bool:
         """Whether a queued run starts as soon as the earlier ones have ended. A pause does not stop a manual run."""
+        # `occurrence_ms` is 0 for a manual run.
         return bool(self.waiting) and not (self.paused and self.waiting[0].occurrence_ms)
 
     @property

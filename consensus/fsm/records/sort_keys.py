@@ -81,9 +81,8 @@ def rank_offset_of(task: Task) -> int:
     rank and gets an offset of 0, so it goes last within its priority.
     """
     if task.deadline_ms and priority_offset_of(task) > 0:
-        # `priority_offset_of` is the extra waiting time that is credited to the task, for example because its deadline
-        # is near. Any such credit is taken to mean that the deadline is near.
-        rank = 0  # A near deadline goes before every rank.
+        # A task with a deadline and any boost counts as near that deadline, and goes before every rank.
+        rank = 0
     else:
         rank = task.start_rank or RANK_LIMIT
     return (RANK_LIMIT - rank) * RANK_UNIT

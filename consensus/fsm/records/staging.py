@@ -63,10 +63,7 @@ class StagingIndex:
             self.due.adjust((record.fence, record.parent), change)
 
     def adjust_task(self, staged: StagedTask, change: int) -> None:
-        """Add a staged task to the index if `change` is 1, or remove it if `change` is -1.
-
-        The index also counts what the task reserves: its dependencies, namespace quota, throttle and idempotency key.
-        """
+        """Add a staged task to the index if `change` is 1, or remove it if `change` is -1."""
         task = staged.task
         self.by_parent.adjust(staged.parent, (staged.position, task.id), change)
         self.namespaces.adjust(task.namespace, change)

@@ -195,7 +195,7 @@ def history_budget(store: Store, is_failure: bool) -> int:
 
 
 def _is_over_budget(store: Store, is_failure: bool) -> bool:
-    """Return whether a pool of the history must release blobs early. Its last row may always keep them."""
+    """Return whether a pool of the history must release blobs early. A single row may exceed the budget."""
     pool = store.blob_index.pool_of(is_failure)
     return len(pool.rows) > 1 and pool.size_bytes > history_budget(store, is_failure)
 

@@ -90,7 +90,7 @@ def _check_quota(store: Store, namespace: NamespaceRecord, count: int, is_only_c
     check_open(store, name)
     _check_live_burst(namespace, count)
     live = store.live_in(name) + store.staging.index.namespaces.get(name, 0)
-    # If workflows fill the quota, a workflow's only unfinished child may exceed it. Otherwise, no workflow could end.
+    # `check_quotas` explains this exemption.
     is_exempt = is_only_child and _is_filled_by_workflows(store, namespace)
     if namespace.live and live + count > namespace.live and not is_exempt:
         raise Rejection("quota", field="namespace", namespace=name, live=live, count=count, limit=namespace.live)

@@ -45,7 +45,7 @@ SMOOTHING_BITS = 3
 
 def record_run_time(store: Store, task: Task) -> None:
     """Add a successful attempt to the moving average of its handler's run time."""
-    # The attempt may have run the task's failure handler, but only if `runtime` is set. The test saves a property call.
+    # This equals `task.current_handler`, but saves the call of that property for most tasks.
     handler = task.handler if task.runtime is None else task.current_handler
     duration = attempt_duration_ms(task, store.now.stamp) << FRACTION_BITS
     known = store.run_times.records.get(handler)
@@ -130,6 +130,7 @@ def find_overtaken(store: Store, task: Task) -> Task | None:
     if task.start_rank:
         workflow_queues = store.ready.queued_with(task, only_workflows=True)
         found.append(oldest_below(priority + 1, min(ready_before, task.ready_elapsed), workflow_queues))
+    # The search for workflows can find `task` itself, because a boost makes its sort key older than `ready_elapsed`.
     overtaken = [store.by_seq[seq] for seq in found if seq is not None and seq != task.seq]
     return min(overtaken, key=lambda other: (other.ready_elapsed, other.seq), default=None)
 
@@ -186,7 +187,7 @@ def propagate_urgency(store: Store, waiting: list[Task], first_new_seq: int) -> 
             current = stack.pop()
             urgency = urgency_of(store, current)
             for dependency in _list_unfinished(store, current.after):
-                # A running task has left the queue, so urgency cannot make it start earlier.
+                # `_inherit` updates the dependency. A running one is skipped, because it cannot start any earlier.
                 has_changed = dependency.state is not RUNNING and _inherit(store, dependency, urgency)
                 if has_changed and dependency.seq < first_new_seq:
                     budget -= 1

@@ -39,18 +39,18 @@ def recompute_priorities(store: Store) -> None:
         task = store.tasks.records.get(stack.pop())
         if task is None:
             continue
-        waiting = store.graph.dependents.get(task.id, ())
-        if not waiting and not task.runtime:  # The task has nothing to inherit, and no inherited values to remove.
+        dependents = store.graph.dependents.get(task.id, ())
+        if not dependents and not task.runtime:  # The task has nothing to inherit, and no inherited values to remove.
             continue
-        budget -= 1 + len(waiting)
+        budget -= 1 + len(dependents)
         # A task with very many dependents keeps its values, or cancelling them one by one would take quadratic time.
-        # If the values change, the task's own dependencies must be recomputed too.
-        if len(waiting) <= MAX_DEPENDENTS and _recompute(store, task, waiting):
+        # `_recompute` stores the new values. If they differ, the task's own dependencies must be recomputed too.
+        if len(dependents) <= MAX_DEPENDENTS and _recompute(store, task, dependents):
             stack.extend(task.after)
 
 
 def _recompute(store: Store, task: Task, waiting: Iterable[int]) -> bool:
-    """Recompute what a task inherits from its remaining dependents, and return whether that changed.
+    """Update what a task inherits from its remaining dependents, and return whether that changed.
 
     `waiting` has the `seq` of each dependent. The task inherits their highest priority, the run time of their longest
     chain (`tail_ms`), and the time by which it must start for them to meet their deadlines (`latest_ms`, or 0).

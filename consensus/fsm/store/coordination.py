@@ -162,10 +162,7 @@ class ValueTable(StateTable[ValueKey, KvRecord]):
         """(expiry time, key) of each entry that has a TTL."""
 
     def _index_value(self, value: KvRecord, change: int) -> None:
-        """Add an entry to the indexes if `change` is 1, or remove it if `change` is -1.
-
-        The entry is indexed by its key, by its expiry time if it has a TTL, and by its lease if `session` names one.
-        """
+        """Add an entry to the indexes if `change` is 1, or remove it if `change` is -1."""
         self.size_bytes += change * value.size
         self.keys.adjust(value.namespace, value.key, change)
         if value.until:

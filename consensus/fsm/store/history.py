@@ -77,8 +77,8 @@ class HistoryTables:
     def find_next_tombstone_expiry(self) -> int | None:
         """Return the cluster monotonic time at which the oldest tombstone expires, or None if there is none.
 
-        The queue can still list tasks that have since been retried or purged. These are skipped, because a peer that
-        has restored a snapshot does not list them, and all peers must agree on the time.
+        The queue can still list tasks that have since been retried or purged. This method removes them from its front,
+        because a peer that has restored a snapshot does not list them, and all peers must agree on the time.
         """
         while self.tombstone_expiry:
             until, task, end_seq = self.tombstone_expiry[0]

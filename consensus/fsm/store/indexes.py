@@ -162,11 +162,13 @@ class KeyIndex:
     def pack(self, task: Task) -> None:
         """Replace the key of an unfinished task with its hash, unless another key already has that hash."""
         key = (task.namespace, task.key)
+        # `_by_key` has no entry if the task has no key or was packed before. `add` stores the hash unless it is taken.
         if self._by_key.get(key) == task.id and self._by_hash.add(hash(key), task.id):
             del self._by_key[key]
 
     def discard_hash(self, task: Task) -> None:
         """Remove the hash of an ended task's key, if it was packed. The task's tombstone adds the full key again."""
+        # A key that `_by_key` still maps to the task was never replaced with its hash.
         if self._by_hash.size and self._by_key.get(key := (task.namespace, task.key)) != task.id:
             self._by_hash.discard(hash(key), task.id)
 

@@ -91,13 +91,13 @@ def _merge_classes(
                 workflows.append(keys)
             else:
                 plain.append(keys)
-    others = workflows or plain
+    not_woken = workflows or plain
     if workflows and plain:
         # Doubling `fence` keeps this toss from always agreeing with the toss below.
-        others = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
-    if woken and others:
-        return _take_turns(merge(*woken), merge(*others), may_overtake=is_turn(fence, 2))
-    only_group = woken or others
+        not_woken = [_take_turns(merge(*workflows), merge(*plain), may_overtake=is_turn(2 * fence, 2))]
+    if woken and not_woken:
+        return _take_turns(merge(*woken), merge(*not_woken), may_overtake=is_turn(fence, 2))
+    only_group = woken or not_woken
     return iter(only_group[0]) if len(only_group) == 1 else merge(*only_group)
 
 
@@ -208,8 +208,8 @@ class ReadyQueue:
         """
         # The key of a task without options is built inline, because most tasks are of that kind.
         has_simple_key = task.options is None and task.runtime is None
-        key = (task.namespace, task.queue, task.handler) if has_simple_key else _class_key(task)
-        task_class = self._classes.get(key) or self._create_class(key, task)
+        class_key = (task.namespace, task.queue, task.handler) if has_simple_key else _class_key(task)
+        task_class = self._classes.get(class_key) or self._create_class(class_key, task)
         # A started workflow keeps its handler version, so the tasks of its class may need different code.
         if task.runtime is not None and task.runtime.has_journal:
             task_class.may_be_pinned = True
@@ -225,7 +225,7 @@ class ReadyQueue:
                 self.added[sort_key] = task_class
         else:
             task_class.keys.remove(sort_key)
-            # `ClaimableTasks` never sees a task that comes and goes within one log entry.
+            # If this log entry has also added the task, the two changes cancel out, and `ClaimableTasks` sees none.
             if self.added.pop(sort_key, None) is None:
                 self.removed[sort_key] = task_class
         queue = task_class.queue
@@ -249,14 +249,12 @@ class ReadyQueue:
                 self._scheduler.remove(parent)
         # An empty class is kept for its next task, unless there are too many classes.
         if len(self._classes) > MAX_CACHED_CLASSES and not task_class.keys.head:
-            self._delete_class(key, task_class)
+            self._delete_class(class_key, task_class)
 
     def _create_class(self, key: ClassKey, task: Task) -> SchedulingClass:
         """Create the scheduling class of a task, and its queue and namespace if they are new."""
         parent = self._namespace_node(task.namespace)
         queue = parent.queues.setdefault(task.queue, QueueNode(task.queue, parent))
-        # Every class is sorted by `start_key`. Workflows and their children also need an index by `order_key`, because
-        # their two keys differ.
         by_wait: SortedInts | None = SortedIndex() if is_workflow_work(task) else None
         task_class = self._classes[key] = SchedulingClass(task.current_handler, queue, task.is_woken_by_timer, by_wait)
         queue.by_handler.setdefault(task_class.handler, []).append(task_class)

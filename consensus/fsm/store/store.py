@@ -128,7 +128,7 @@ class ApplyResult(msgspec.Struct):
     changed_peers: list[str] = []
     """The peers whose sessions were opened, opened again or ended."""
     changed_clients: list[str] = []
-    """The client sessions that were opened, opened again or ended."""
+    """The client sessions that were opened, renewed, marked as silent or ended, or from which a lock was revoked."""
     changed_blobs: list[str] = []
     """The blobs whose records were changed or deleted."""
     journal_news: dict[TaskId, int] = {}
@@ -161,7 +161,7 @@ class Store(Tables):
         """The cluster-wide limits. This is the single record of the `limits` table."""
         self.limits.put(self.bounds)
         self.changes = changes = ScopeChanges()
-        """The scopes, such as peers and namespaces, that `ClaimableTasks` must evaluate again after this log entry."""
+        """The scopes, such as queues and namespaces, that `ClaimableTasks` must evaluate again after this log entry."""
 
         # The peers, and the operations that they have proposed.
         self.sessions = StateTable[str, PeerSession](PeerSession, "peer", index=changes.note_session)
@@ -521,10 +521,7 @@ class Store(Tables):
             self.graph.adjust_dependent(task, change)
 
     def _count_task(self, task: Task, change: int) -> None:
-        """Add an unfinished task to its namespace's counts and to `_task_bytes`, or remove it if `change` is -1.
-
-        A workflow that has a journal is also counted as a workflow. Published values add to a workflow's size.
-        """
+        """Add an unfinished task to its namespace's counts and to `_task_bytes`, or remove it if `change` is -1."""
         counts = self.namespace_counts.get(task.namespace)
         if counts is None:
             counts = self.namespace_counts[task.namespace] = NamespaceCounts()
@@ -629,11 +626,11 @@ class Store(Tables):
         """Make `ClaimableTasks` evaluate a namespace again if it is at or just below its quota of running tasks.
 
         Call this after an attempt has started or stopped, because that may have blocked or unblocked the namespace's
-        ready tasks. `known.running` is the quota, and 0 means that there is none.
+        ready tasks. `settings.running` is the quota, and 0 means that there is none.
         """
-        known = self.namespaces.records.get(namespace)
+        settings = self.namespaces.records.get(namespace)
         # If an attempt has just stopped, the count is one below the quota that blocked the namespace, hence the `+ 1`.
-        if known is not None and 0 < known.running <= self.attempts_in(namespace) + 1:
+        if settings is not None and 0 < settings.running <= self.attempts_in(namespace) + 1:
             self.changes.note_obstacle("namespace", namespace)
 
     def _count_resources(self, peer: str, requires: Mapping[str, int], change: int) -> None:

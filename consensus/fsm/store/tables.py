@@ -185,7 +185,7 @@ class TaskTable(StateTable[TaskId, Task]):
             else:
                 change -= hashes.pop(key, 0)
             task = stored.get(key)
-            if isinstance(task, Task):
+            if isinstance(task, Task):  # Otherwise, the task was deleted, or is still packed and thus unchanged.
                 encoded = encode(task)
                 new = xxh3_128_intdigest(encoded, seed)
                 change += new
@@ -199,7 +199,7 @@ class TaskTable(StateTable[TaskId, Task]):
         return change
 
     def _update_packing(self) -> bool:
-        """Return whether the table is large enough to pack tasks. If so, queue some older tasks for packing.
+        """Queue some older tasks for packing if the table is large enough to pack, and return whether it is.
 
         `rehash` packs only the touched tasks, so a task that was hashed while the table was small would never be
         packed. These tasks are listed once, and each call touches `PACK_STEP` of them, so that no call blocks for long.

@@ -137,7 +137,7 @@ class ThrottleIndex:
         self._rebalance(key)
 
     def adjust_holder(self, key: ThrottleKey | None, task: TaskId, change: int) -> None:
-        """Add or remove one reason for which a task holds a throttle, if there is one."""
+        """Add or remove one reason for which a task holds the throttle `key`. Do nothing if `key` is None."""
         if key is not None:
             self._queues[key].holders.adjust(task, change)
             self._rebalance(key)
@@ -206,7 +206,7 @@ class ThrottleIndex:
         return sum([keys.bisect_left(order_key(task)) for keys in self.queued_with(task)])
 
     def queued_with(self, task: Task) -> list[SortedInts]:
-        """Return the sort keys of the ready tasks that share a task's throttle, if it has one."""
+        """Return a list with the queue of the throttle that must admit a task, or an empty list if there is none."""
         key = queue_key_of(task)
         return [] if key is None else [self._queues[key].waiting]
 

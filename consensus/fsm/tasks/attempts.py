@@ -126,10 +126,9 @@ def cancel(store: Store, command: Cancel) -> None:
 
 
 def make_ready(store: Store, command: MakeReady) -> None:
-    """Take a task out of the `held` state so that it can run.
+    """Release a held or stalled task so that it can run.
 
-    This also resets the number of peer crashes blamed on the task, which may have been the reason for the hold. If the
-    task is a workflow, its children that are held because of a divergence or a lost blob are released too.
+    If the task is a workflow, also release the children that a divergence or a lost blob has stalled or held.
     """
     task = transitions.live_task(store, command.task)
     if not is_held(task):
@@ -143,7 +142,7 @@ def _end_hold(store: Store, task: Task, command: MakeReady) -> None:
     """End the hold of one task, and queue it with the start time that the command gives, if any."""
     store.tasks.touch(task.id)
     store.leave(task)
-    task.peer_failures = 0
+    task.peer_failures = 0  # A quarantined task would otherwise be held again after a single further crash.
     if task.reason == transitions.NEEDS_INTERVENTION:
         # The task was held instead of failed, so it needs new retries and a new total timeout.
         task.failures = 0

@@ -44,7 +44,7 @@ def claim(store: Store, command: Claim) -> Done:
         if task is None or task.state is not READY or task.started_attempts != attempts:
             fences.append("")
             continue
-        # A task without a `runtime` cannot be in its failure handler, so its `current_handler` is its `handler`.
+        # This looks up `task.current_handler`, but saves the call of that property for a task without a `runtime`.
         handler = store.handlers.records.get(task.handler if task.runtime is None else task.current_handler)
         if handler is not None and handler.declared is not None and handler.declared.options is not None:
             # This precedes `_is_blocked`, so that a newly adopted throttle already applies to this claim.

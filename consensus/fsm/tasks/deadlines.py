@@ -105,7 +105,7 @@ def enforce_total_timeout(store: Store, task: Task) -> None:
     error = TaskError.detected("TotalTimeout", coded("task.total_timeout", timeout_ms=total_ms))
     should_hold = decision_for(task, "deadline", default_action="fail").action == "hold"
     if not should_hold and runs.request_cancellation(store, task, "total_timeout", error):
-        return  # The task is a started workflow, which cleans up before it ends.
+        return  # The task is a started workflow, and `request_cancellation` has told it to clean up before it ends.
     fail_task(store, task, error, reason="", failure="deadline")  # This also applies a decision to hold the task.
 
 

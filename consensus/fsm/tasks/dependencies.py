@@ -51,7 +51,9 @@ def notify_next(store: Store, ended: Tombstone) -> None:
 def _notify(store: Store, task: Task, ended: Tombstone) -> None:
     """Tell one task that a dependency has ended, which may make it fail or let it proceed."""
     if not task.pending_dependencies:
-        return  # The task no longer waits, so this is a dependency that has ended again after a manual retry.
+        # The task has stopped waiting. For example, another dependency has failed and started the task's failure
+        # handler, or `ended` has ended for a second time after a manual retry.
+        return
     store.tasks.touch(task.id)
     task.pending_dependencies -= 1
     if fails_dependent(task, ended):

@@ -66,9 +66,8 @@ class StagedEffects(msgspec.Struct):
         """
         if stages := [op for op in staged if isinstance(op, StageTasks)]:
             tasks = tuple([new for stage in stages for new in stage.tasks])
-            # The peer has looked up finished dependencies (`found`) in its history, at the log index `lookup_index`.
-            # The oldest lookup decides whether that information is outdated.
             found = tuple([dependency for stage in stages for dependency in stage.found])
+            # Each stage has its own search of the peer's history. The oldest decides whether `found` is outdated.
             lookup_index = min([stage.lookup_index for stage in stages])
             self.tasks = plan_submission(self.store, tasks, lookup_index, found, ending=self.task)
         self.kind = "value"

@@ -80,7 +80,7 @@ def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
     # `is_failure` selects the pool of the history. It is also true for a task that the retry of another task may need.
     task.is_failure = retention.is_failure_row(task)
     archived_blobs = archive.save(store, task, dependencies)
-    # If the task has dependents, their notification is pending until housekeeping has told them all.
+    # `PENDING` makes housekeeping notify the dependents.
     rows.add_row(store, task, archived_blobs, PENDING if task.id in store.graph.dependents else COMPLETE)
     for dependency in task.after:
         # The dependency no longer inherits this task's priority, and this task no longer needs its tombstone.
@@ -114,9 +114,10 @@ def _keep_dependencies(store: Store, task: Task) -> list[FinishedDependency]:
         runtime_of(task).is_needed_for_retry = True  # Its dependents can be retried long after this task.
     outcomes = []
     for dependency in task.after:
-        # Neither record exists if a minority partition's failure replaces the outcome of an old task.
         unfinished = store.tasks.records.get(dependency)
         ended = store.history.tombstones.records.get(dependency)
+        # Both are None if `task` had ended before, which let the dependency's tombstone expire, and now takes a failure
+        # from a minority partition. Unlike a manual retry, `adoption.revive` does not restore such tombstones.
         if unfinished is not None:
             store.tasks.touch(dependency)
             runtime_of(unfinished).is_needed_for_retry = True
@@ -135,8 +136,8 @@ PARENT_ENDED = "parent_ended"
 def cancel_gracefully(store: Store, task: Task, reason: str) -> None:
     """Cancel an unfinished task or, if it is a started workflow, ask it to clean up and end.
 
-    The exception is a workflow that has already failed with dropped signals, and has only its failure handler left to
-    cancel. It ends as failed, because only a failed task can be retried to read those signals.
+    An unfinished task with dropped signals and an error is a failed workflow that has only its failure handler left.
+    That workflow ends as failed instead, because only a failed task can be retried to read those signals.
     """
     if task.runtime is not None and task.runtime.summary.dropped_signals and task.error is not None:
         transitions.keep_until_stopped(store, task, needs_stack=False)  # The failure handler may still be running.

@@ -62,15 +62,15 @@ def fail_attempt(
         planned = _built_in_plan(task, "handler_error", retry_ms if may_retry else None)
     workflow = journals.find_open(store, task.id)
     if workflow is not None and workflow.version:  # The task is a workflow that has started.
-        # If the workflow's function has ended with an exception, the journal has its type in `raised_type`.
+        # `raised_type` is the type of the exception that has ended the workflow's function, or None.
         is_external_error = error.type != workflow.raised_type
         if is_external_error and runs.survive(store, task, workflow, error):
-            return
+            return  # `survive` has requeued, stalled or quarantined the workflow.
         if workflow.raised_type is not None and planned.action == "retry":
             planned = replace(planned, action=_final_action(task), delay_ms=0)  # A replay would raise the same error.
     if error.type == "UnknownHandler" and task.has_recorded_arguments and not task.is_in_failure_handler:
         # A workflow has made this call (`has_recorded_arguments`), and a deploy has removed its handler since the
-        # claim. A rollback can fix that.
+        # claim. A rollback can still let the call succeed, unless only its failure handler is left to run.
         runs.stall(store, task, DIVERGED, error.message)
         return
     runs.end_stall(store, task)
@@ -119,11 +119,10 @@ def fail_task(
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
     store.tasks.touch(task.id)
-    # If the recovery from an earlier failure has no outcome yet, record that it has not worked.
-    close_plan(task, "failed_again")
+    close_plan(task, "failed_again")  # The recovery from an earlier failure, if any, has not worked.
     planned = decision_for(task, failure, _final_action(task))
-    # The task records a recovery plan except in the ordinary case, in which a failed dependency makes it fail by the
-    # default policy.
+    # `failure` is "deadline" (a total timeout) or "dependency". Every decision is recorded except the ordinary one, in
+    # which the built-in strategy fails the task because of a dependency.
     if failure == "deadline" or planned.action != "fail" or planned.strategy != BUILT_IN:
         add_plan(store, task, planned)
     if task.is_in_failure_handler:  # The task has failed before, and keeps that error.

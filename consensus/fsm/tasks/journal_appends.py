@@ -103,7 +103,7 @@ def _append_with_side_effects(
     staged = effects.StagedEffects(store, attempt_lease(task), task.id, command.number)
     staged.validate(command.effects)
     if stage.tasks:
-        # A workflow without unfinished children may submit one beyond the quota. See `namespaces.check_quotas`.
+        # A workflow without unfinished children may submit one child beyond the quota. See `namespaces.check_quotas`.
         is_only_child = len(new_children) == len(stage.tasks) == 1 and not record.children
         staged.tasks = _plan_tasks(store, stage, repeated, is_only_child)
         # If the operator has chosen where this workflow's retry continues, that also permits the retry of its child
@@ -114,7 +114,8 @@ def _append_with_side_effects(
         command = replace(command, records=name_receivers(command.records, staged.tasks.aliases))
 
     if command.signal is not None:
-        appends.send_signal(store, task, command.signal)  # This is both the last check and the first change.
+        # `send_signal` either rejects or delivers, so it must follow all other checks and precede all other changes.
+        appends.send_signal(store, task, command.signal)
     record = appends.append_records(store, task, command)
     for child in ignored:
         _mark_ignored(store, child)
@@ -134,6 +135,7 @@ def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, 
         if old.state is State.SUCCEEDED:
             children.end_call(store, record.task, children.outcome_of(store, old))
     for event in command.records:
+        # A child that has already ended stays in `record.children` until its handler and descendants have stopped.
         if isinstance(event, CallCancelled) and event.call in record.children and event.call in store.tasks.records:
             endings.cancel_gracefully(store, store.tasks.records[event.call], CALL_CANCELLED)
 
@@ -171,9 +173,7 @@ def _find_ended(store: Store, command: AppendJournal, call: TaskId) -> Task | No
     except Rejection as rejection:
         if rejection.outcome.reason != "not_found":
             raise
-    # The proposer searched its history at the log index `lookup_index`. If that was too early, the search may have
-    # missed the child, so reject the command instead of reporting that the child does not exist.
-    store.check_lookup(lookup_index)
+    store.check_lookup(lookup_index)  # An outdated search of the history may have missed the child.
     return None
 
 
@@ -225,7 +225,7 @@ def _plan_tasks(
     succeeded = {call: old for call, old in repeated.items() if old.state is State.SUCCEEDED}
     found = [FinishedDependency(old.id, old.state, old.result, old.producer) for old in succeeded.values()]
     tasks = tuple([new for new in stage.tasks if new.id not in succeeded])
-    failed = {call: old for call, old in repeated.items() if call not in succeeded}
+    to_rerun = {call: old for call, old in repeated.items() if call not in succeeded}
     return submit.plan_submission(
-        store, tasks, stage.lookup_index, (*stage.found, *found), repeated=failed, is_only_child=is_only_child
+        store, tasks, stage.lookup_index, (*stage.found, *found), repeated=to_rerun, is_only_child=is_only_child
     )

@@ -107,10 +107,9 @@ def _end_stopping_attempt(store: Store, attempt: StoppingAttempt) -> None:
 def record_peer_loss(store: Store, session: PeerSession, lost: list[Task]) -> bool:
     """Recover the attempts of a peer whose session ended unexpectedly.
 
-    Return whether the peer probably failed together with another peer.
-
-    If it did, the `lost` tasks are not blamed. Otherwise, each is blamed for one more peer failure, which can put it on
-    hold.
+    Return whether the peer probably failed together with another peer. In that case, the `lost` tasks are not blamed,
+    and `_correlate_with_earlier_losses` withdraws the blame for the other peer's failure. Otherwise, each lost task is
+    blamed for one more peer failure, which can put it on hold.
     """
     if _correlate_with_earlier_losses(store, session.peer):
         for task in lost:
@@ -176,7 +175,7 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
     """
     task = store.tasks.records.get(task_id)
     if task is None or not task.peer_failures:
-        return
+        return  # The task has ended since, or its count was reset, for example by an operator's release.
     store.tasks.touch(task_id)
     task.peer_failures -= 1
     if task.state is HELD and task.reason == "quarantined" and task.peer_failures < store.bounds.poison_limit:
@@ -222,9 +221,8 @@ def open_session(store: Store, command: OpenSession) -> None:
     else:  # The peer has restarted before its session expired, so its attempts are lost.
         lost, is_correlated = _lose_session(store, session, "replaced")
         _add_session(store, command, info)
-        # `assess` creates the report on the peer's failure. `record_return` adds to that report that the peer is back.
-        assess(store, session, "restarted", lost, is_correlated)
-    record_return(store, command.peer)
+        assess(store, session, "restarted", lost, is_correlated)  # This creates the report on the peer's failure.
+    record_return(store, command.peer)  # The report on its latest failure, if any, now shows that the peer is back.
 
 
 def _check_session(store: Store, command: OpenSession, session: PeerSession | None) -> None:

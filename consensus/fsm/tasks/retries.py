@@ -76,7 +76,8 @@ def check_choice(store: Store, task: Task, children: RetryPoint, choice: RetryFr
 def _find_failed(store: Store, command: RetryTask) -> Task:
     """Return the failed task that a command names, or reject the command."""
     task = store.tasks.records.get(command.task) or submit.find_ended(store, command)
-    # A bulk retry passes the latest `end_seq` that it has seen. A later end means that the task was retried since.
+    # `ended_by` is the latest `end_seq` that a bulk retry has seen. A retried task with a higher one has failed again
+    # since, and the same bulk retry must not run it a second time.
     has_failed_again = command.ended_by is not None and task.end_seq > command.ended_by
     if was_retried(task) and (task.state is not FAILED or has_failed_again):
         raise Rejection("already_retried", task=task.id, state=task.state)
@@ -113,13 +114,11 @@ def _check_superseded(store: Store, task: Task, command: RetryTask) -> None:
     key = unique_key_of(task)
     if key is None or task.options is None or not task.options.debounce_ms:
         return
-    # A newer task can be known in four ways, in this order: from the history, as this task's recorded successor, as an
-    # unfinished task with the key, or as a task that has ended since the proposer searched the history.
     newest_seq = max(
-        command.newest_seq,  # The proposer has found it in the history.
-        (task.runtime or EMPTY_RUNTIME).successor_seq,
-        *store.unique_keys.iter_seqs(key),
-        *_list_ended_since(store, command.lookup_index, key),
+        command.newest_seq,  # The proposer has found this task in the history.
+        (task.runtime or EMPTY_RUNTIME).successor_seq,  # This task was submitted before `task` ended.
+        *store.unique_keys.iter_seqs(key),  # These tasks are unfinished.
+        *_list_ended_since(store, command.lookup_index, key),  # These tasks have ended since the proposer's search.
     )
     if newest_seq > task.seq:
         raise Rejection("superseded_task", task=task.id)

@@ -232,10 +232,11 @@ def trigger(store: Store, command: TriggerSchedule) -> Done:
     """Run a schedule now. The result is the ID of the new task, or "" if the run has to wait for an earlier one."""
     schedule = _existing(store, command)
     overlap = "allow" if command.forced else schedule.spec.overlap
-    # `_apply_occurrence` would only skip the run in these three cases. A rejection tells the operator the reason.
+    # Reject a run that `_apply_occurrence` might silently skip, so that the operator learns the reason.
     runs = unfinished_runs(store, schedule)
     if overlap == "skip" and runs:
         raise Rejection("overlaps", task=runs[0], schedule=schedule.full_name)
+    # A full queue stops neither `replace`, which empties the queue, nor a forced run, which bypasses it.
     if len(schedule.waiting) >= MAX_WAITING and overlap != "replace" and not command.forced:
         raise Rejection("overlaps.queued", schedule=schedule.full_name, limit=MAX_WAITING)
     if overlap == "allow" and len(live_tasks(store, schedule)) >= MAX_LIVE:
@@ -266,10 +267,9 @@ def _apply_occurrence(store: Store, schedule: ScheduleRecord, occurrence: Queued
     If an earlier run is unfinished, `skip` skips the occurrence, `queue` lets it wait, and `replace` cancels that run.
     `allow` creates a task regardless, unless `MAX_LIVE` are unfinished. With a full queue, `queue` acts like `skip`.
     """
-    # Mark the schedule as changed before counters such as `skipped` are updated in place. A change of `waiting`, the
-    # queue of occurrences, needs `edit` instead, which also updates the indexes.
-    store.schedules.touch(schedule.address)
+    store.schedules.touch(schedule.address)  # This also covers the fields that the callers then change in place.
     has_runs = bool(unfinished_runs(store, schedule))
+    # Occurrences can be `waiting` without a run until housekeeping starts the next. A new one queues behind them.
     must_queue = overlap == "queue" and (has_runs or schedule.waiting)
     is_run_allowed = len(live_tasks(store, schedule)) < MAX_LIVE if overlap == "allow" else not has_runs
     if overlap == "replace":
@@ -360,7 +360,8 @@ def validate_next(store: Store, schedule: ScheduleRecord) -> Refused | None:
 def release_queued(store: Store, schedule: ScheduleRecord) -> None:
     """Submit a scheduled run that was queued behind an earlier run, now that the earlier run has ended.
 
-    If the task is rejected, the run counts as skipped, and housekeeping calls this again for the next queued run.
+    `rejection_of` calls `_create`, which submits the task. If the task is rejected, the run counts as skipped, and
+    housekeeping goes on to the next queued run.
     """
     with store.schedules.edit(schedule):
         occurrence, *schedule.waiting = schedule.waiting
@@ -414,7 +415,6 @@ def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> No
     for schedule in _declared_by(store, peer):
         if schedule.address not in specs:
             _withdraw(store, schedule, peer)
-    # Create each schedule that is missing, and record this peer's definition (a "source") in it.
     for address, spec in specs.items():
         _put_source(store, store.schedules.records.get(address) or _add(store, *address, spec), peer, spec)
 

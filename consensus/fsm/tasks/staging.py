@@ -121,8 +121,7 @@ def _create(store: Store, record: StagingRecord, task: NewTask) -> TaskId:
         # Although the task was validated when it was staged, a result from a minority partition may since have taken
         # its key, or a dependency may be a duplicate of a task that has left the replicated state. The parent has
         # already succeeded, so the task is created without its keys and options, and fails with the rejection.
-        # `is_charged` says that it was counted against the rate limit when it was staged.
-        if not store.knows_task(task.id):
+        if not store.knows_task(task.id):  # If another task has taken the ID, that task must not be overwritten.
             bare = replace(task, key="", digest=b"", options=None, supersedes=None)
             submit.apply_submission(store, SubmissionPlan(new={task.id: bare}, is_charged=True), record.lineage)
             endings.fail(store, store.tasks.records[task.id], error_of("submission", rejection.outcome), "")

@@ -164,8 +164,8 @@ def plan_staged_task(store: Store, task: NewTask, aliases: dict[TaskId, TaskId])
     plan = SubmissionPlan(aliases=aliases, is_charged=True)
     # No lookup in the history accompanies this plan, so the current index is passed, which is never rejected as stale.
     _deduplicate(store, plan, (task,), lookup_index=store.now.index, ending=NO_TASK)
-    # If the task has a unique key, `_deduplicate` may have planned a copy of it that depends on the key's holder. Such
-    # a copy is listed in `plan.with_options`.
+    # `task.after` lacks the dependency that `_deduplicate` may have added on the holder of the task's unique key. Only
+    # a task in `plan.with_options` can have gained that dependency.
     if task.after or plan.with_options:
         _resolve_dependencies(store, plan, found=(), lookup_index=store.now.index)
     return plan
@@ -217,14 +217,16 @@ def _deduplicate(
             _add_alias(plan, task, first.id)
             continue
         # A call that a retried workflow makes again may reuse the ID of its ended task.
-        has_ended = task.id in store.history.tombstones.records and task.id not in (plan.repeated or ())
-        if task.id in plan.new or task.id in store.tasks.records or has_ended:
+        conflicts_with_ended = task.id in store.history.tombstones.records and task.id not in (plan.repeated or ())
+        if task.id in plan.new or task.id in store.tasks.records or conflicts_with_ended:
             raise Rejection("duplicate_id.task", field="id", task=task.id)
         if task.key:
             if lookup_index < store.now.lookup_floor:  # A task with this key may have just moved to the history.
                 raise Rejection("stale_lookup")
             keys[task.namespace, task.key] = task
-        if task.options is None and task.signal is None:  # The task cannot have a unique key.
+        # Only `options` can hold a unique key. A task with a signal but no options is malformed, and must not take this
+        # shortcut, because only the signals in `plan.signals` are validated.
+        if task.options is None and task.signal is None:
             plan.new[task.id] = task
             plan.ids.append(task.id)
             continue
@@ -239,7 +241,7 @@ def _deduplicate(
 def _plan_by_unique_key(
     store: Store, plan: SubmissionPlan, task: NewTask, request_keys: dict[UniqueKey, TaskId], ending: TaskId
 ) -> TaskId | None:
-    """Add a task that has options or a signal, and therefore possibly a unique key, to the plan.
+    """Add a task to the plan, as a new one or as a duplicate by unique key. Also add its signal, if it has one.
 
     If the task is a duplicate, return the ID of the task that it is merged into, and otherwise None. `request_keys` has
     the unique keys of the request's earlier tasks, and gains that of a new task. The key of `ending` counts as free.
@@ -250,7 +252,8 @@ def _plan_by_unique_key(
         _add_alias(plan, task, original)
         return original
     if existing is not None:
-        # The key's holder cannot take this submission, for example because it has started. The new task follows it.
+        # `existing` cannot take this debounced submission or signal, for example because it runs its failure handler.
+        # The new task runs after `existing` has ended, whatever the outcome.
         task = replace(task, after=(existing,), run_after_failure=True)
     if (unique_key := unique_key_of(task)) is not None:
         request_keys[unique_key] = task.id
@@ -263,7 +266,7 @@ def _plan_by_unique_key(
 def _find_original(
     store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskId | None, ending: TaskId
 ) -> TaskId | None:
-    """Return the existing task that a submission is merged into, or None if the submission needs a new task.
+    """Plan a submission's signal or debouncing, and return the task that it merges into, or None if it needs a new one.
 
     `existing` is the latest task with the same unique key, if any. `ending` is the task whose result is committed with
     the request, so it can no longer read a signal. There are three cases:
@@ -319,10 +322,9 @@ def _first_with_key(
 def _first_with_unique_key(
     store: Store, request_keys: dict[UniqueKey, TaskId], task: NewTask, ending: TaskId
 ) -> TaskId | None:
-    """Return the ID of the first task found that already has the unique key of `task`, or None.
+    """Return the ID of the latest task, other than `ending`, that already has the unique key of `task`, or None.
 
-    The earlier tasks of the same request (`request_keys`) are searched before the cluster's unfinished tasks, because
-    they are more recent. The key of `ending` counts as free.
+    A task of the same request (`request_keys`) is later than any of the cluster's unfinished tasks.
     """
     key = unique_key_of(task)
     if key is None:
@@ -401,8 +403,8 @@ def check_limits(store: Store, plan: SubmissionPlan) -> None:
     if size > 0 and total_bytes > bounds.live_bytes:
         raise Rejection("too_many_bytes", limit=bounds.live_bytes)
 
-    # A workflow needs room for its calls in order to finish, so new workflows get only half of each limit.
-    # Submissions by a started workflow are exempt. `plan.repeated` is None for every other submission.
+    # A started workflow needs room for its calls in order to finish, so the workflows that anything else submits get
+    # only half of each limit.
     is_half_full = 2 * total_bytes > bounds.live_bytes or 2 * count > bounds.live_tasks
     is_from_workflow = plan.repeated is not None
     if is_half_full and not is_from_workflow and any(store.is_workflow(task.handler) for task in plan.new.values()):
@@ -430,10 +432,8 @@ def _check_changes_to_existing(store: Store, plan: SubmissionPlan) -> int:
 
 def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None = None) -> None:
     """Create the tasks of a validated submission. They have a `lineage` if another task creates them."""
-    # The new tasks count against the rate limits of their namespaces, unless they did so when they were staged.
     if store.namespaces.records and not plan.is_charged:
         namespaces.consume_tokens(store, plan.new.values())
-    # These finished dependencies have left the replicated state, and the proposer has found them in its history.
     for found in plan.found.values():
         restore_tombstone(store, found)
     # A duplicate repeats the unique key of another task, to which its new idempotency key must now refer.
@@ -480,8 +480,8 @@ def _create_record(store: Store, plan: SubmissionPlan, new: NewTask, old: Task |
     task = _repeat_record(store, old, new, args, after) if old else _new_record(store, new, args, after, lineage)
     # The plan has a digest only for a next run, whose arguments may be older than the handler's current types.
     task.types_digest = plan.types_digest or task.types_digest
-    # Record the options that the submission has chosen itself, because a manual retry keeps them. A repeated call does
-    # so even if it has chosen none, to overwrite the choices that its record has copied from `old`.
+    # A manual retry keeps the options that the submission has chosen, which `own_options` and `options` reveal. A
+    # repeated call may have chosen none, but must still overwrite the choices that its record has copied from `old`.
     if old or new.own_options or new.options is not None:
         note_own_options(store, task, new)
     _link_to_unique_key(store, task)
@@ -529,8 +529,8 @@ def start_next_runs(store: Store) -> None:
     while store.next_runs:
         run, types_digest, dropped_by = store.next_runs.pop(0)
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
-        # A holder of the unique key that could read the signals would have received them. Any holder that is left is
-        # thus in its failure handler, and the new run waits for it.
+        # A next run is created only if no holder of the unique key can read the signals. A holder may still be running
+        # its failure handler, and the new run must wait for that.
         holder = _first_with_unique_key(store, {}, run, NO_TASK)
         if holder is not None:
             plan.new[run.id] = replace(run, run_after_failure=True)

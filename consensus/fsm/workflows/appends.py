@@ -105,8 +105,7 @@ def send_signal(store: Store, sender: Task, signal: OutgoingSignal) -> None:
     if transitions.live_task(store, signal.task).namespace != signal.namespace:
         raise Rejection("not_found.task", task=signal.task)
     try:
-        # If the sender descends from the receiver, the signal names the receiver's child from which it comes. A manual
-        # retry of the receiver that discards that child's call then discards the signal too.
+        # A manual retry of the receiver discards the signal if it discards the call from which the sender descends.
         child = _find_child(store, signal.task, sender)
         signals.send_signal(store, SendSignal(signal.task, signal.name, signal.value), child)
     except Rejection as rejection:

@@ -35,9 +35,8 @@ def add(store: Store, record: WorkflowRecord, at_ms: int, signal: Signalled) -> 
 
     This changes `record`, so the caller must first call `touch` on its table, which keeps the state hash up to date.
     """
-    # The ID of a new backlog and the backlog numbers come from `next_ticket`, a counter that is not specific to locks.
     if not record.backlog:
-        record.backlog = store.next_ticket()  # A new backlog gets a unique ID.
+        record.backlog = store.next_ticket()  # Backlog IDs and numbers share a counter with the tickets of locks.
     # Take a new number if the signal has none (0), or if storing it would overwrite another signal with that number.
     number = signal.backlog_number
     while not number or (record.backlog, number) in store.workflows.backlog_signals.records:
@@ -76,7 +75,8 @@ def remove(store: Store, record: WorkflowRecord, number: int) -> BacklogSignal:
 def move_to_journal(store: Store, record: WorkflowRecord, number: int) -> None:
     """Move a signal from the backlog to the end of the journal, where the workflow can read it."""
     waiting = remove(store, record, number)
-    # Once the journal has started, its timestamps are the workflow's clock, which must not go back.
+    # The timestamps of a started journal (one with a `version`) are the workflow's clock, which must not go back. The
+    # signal then gets the current time (None) instead of the time of its arrival.
     journals.append(store, record, waiting.signal, None if record.version else waiting.at_ms)
 
 

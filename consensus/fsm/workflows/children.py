@@ -68,7 +68,7 @@ def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[Tas
     if not (is_awaited or is_from_before_restart or is_abandoned):
         return None  # The parent has only submitted the task, or no longer waits for it.
     if withhold_outcome(store, child, (parent, outcome)):
-        return None
+        return None  # `withhold_outcome` has stored the outcome, which is reported again when the child has stopped.
     if record is not None and is_awaited:
         store.workflows.journals.touch(parent)
         record.children.remove(child)
@@ -76,7 +76,7 @@ def _report_to_parent(store: Store, parent: TaskId, outcome: Ended) -> tuple[Tas
     elif record is not None and is_from_before_restart:
         store.workflows.journals.touch(parent)
         record.earlier_children.remove(child)  # The new journal does not have this call.
-    # This also follows the cases above, because a retried parent may still have abandoned children from its last end.
+    # A retried parent can have both an open journal and abandoned children from its last end.
     return None if abandoned is None else _forget_abandoned(store, abandoned, child)
 
 

@@ -24,8 +24,8 @@ def close_journal(store: Store, task: Task, *, has_succeeded: bool) -> None:
     journals.uncache(store, record)
     runtime = runtime_of(task)
     if record.raised_type is None and record.cancellation is not None:
-        # The workflow was asked to cancel, but its function has not raised an exception. It was thus ended from outside
-        # before it finished its cleanup, and a retry cannot continue from such a journal.
+        # The workflow was asked to cancel, but its function has not raised an exception. Unless it has succeeded, it
+        # was ended from outside before it finished its cleanup, and a retry cannot continue from such a journal.
         runtime.note_obstacle("interrupted")
     if not has_succeeded:
         rewind.prepare_retry(store, record, runtime)

@@ -58,8 +58,7 @@ def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> 
     A *knot* is a deadlock: a set of nodes that all wait for each other, directly or indirectly, and for nothing else.
     The `cleared` nodes are already known to be in no knot.
     """
-    # Search depth first for everything that `start` waits for, and note who waits for each node. A single node that can
-    # make progress shows that there is no knot.
+    # Search depth first for everything that `start` waits for, and note who waits for each node.
     waiters = defaultdict[WaitNode, list[WaitNode]](list, {start: []})
     path = [(start, iter(_list_awaited(store, start)))]
     while path:
@@ -70,6 +69,7 @@ def _find_knot(store: Store, start: WaitNode, cleared: Collection[WaitNode]) -> 
             continue
         if node not in waiters:
             awaited = _list_awaited(store, node)
+            # A knot with `start` would include `node`, which is impossible if `node` can proceed or is in no knot.
             if not awaited or node in cleared:
                 return ()
             path.append((node, iter(awaited)))

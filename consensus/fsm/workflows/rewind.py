@@ -25,11 +25,10 @@ def prepare_retry(store: Store, record: WorkflowRecord, runtime: TaskRuntime) ->
     raised = _describe_failure(entries)
     # A retry repeats the calls that the failure names and the unfinished children, except for the discarded calls.
     repeated = {*raised.repeated, *record.children}.difference(raised.discarded)
-    # `raised.point` holds the name of the call at the retry point, and the names of the calls that make a retry unsafe,
-    # such as a payment that may have taken effect, was not undone and would run again. A repeated child workflow
-    # continues from its own journal and has its own such calls, so it is listed for the retry to look up.
     handlers = journals.list_submitted_children(entries)
     workflows = {call: handler for call, handler in handlers.items() if call in repeated and store.is_workflow(handler)}
+    # `point` names the calls that make a retry unsafe, such as a payment that was not undone and would run again. Each
+    # repeated child workflow has its own `point`, so those children are listed for the retry to look up.
     runtime.retry_outlook = replace(runtime.retry_outlook, point=raised.point, repeated_workflows=workflows)
 
 
@@ -84,8 +83,7 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
             record.is_closed = False
         record.timed_out = False
         record.has_started = False
-        # Remember whether the operator has made a choice, because it also applies to the child workflows.
-        record.has_choice = choice is not None
+        record.has_choice = choice is not None  # The choice also applies to the child workflows.
         if runtime.summary.dropped_signals:
             signals.deliver_passed(store, unread_signals.withdraw_dropped(store, task, record))
     if starts_again:

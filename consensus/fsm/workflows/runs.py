@@ -269,7 +269,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
 
 def _is_ahead_of_clock(store: Store, record: WorkflowRecord) -> bool:
     """Return whether the clocks were set back far since the last entry of a journal."""
-    (last,) = journals.read(store, record, record.length - 1, 1)
+    (last,) = journals.read(store, record, record.length - 1, 1)  # A limit of one byte reads a single chunk.
     return last.at_ms >= store.scheduling_ms + CLOCK_RESET_MS
 
 
@@ -352,7 +352,7 @@ def _wake_parent(store: Store, child: Task) -> None:
 
 
 def list_stalled_children(store: Store, task: Task) -> list[Task]:
-    """List the children that are tried again or held for one of the `RETRIED_HOLDS`."""
+    """List the children that a divergence or a lost blob has stalled or held. `is_held` is true in both cases."""
     record = journals.find_open(store, task.id)
     children = [] if record is None else [store.tasks.records.get(child) for child in record.children]
     return [child for child in children if child is not None and child.reason in RETRIED_HOLDS and is_held(child)]
@@ -436,7 +436,8 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     a retry that has not run yet. The caller must then end the task itself.
     """
     record = journals.find_open(store, task.id)
-    # A workflow has started if it has a pinned `version`, or if it has restarted, which clears the version.
+    # An early signal opens a journal too. A workflow has started only if it has a pinned `version`, or has restarted,
+    # which clears the version. Every started workflow has a `runtime`.
     if record is None or not (record.version or record.restarts) or task.runtime is None:
         return False
     if record.cancellation is not None:

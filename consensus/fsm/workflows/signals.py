@@ -26,7 +26,7 @@ def hand_over_unread(store: Store, task: Task, state: State) -> None:
     """
     record = journals.find_open(store, task.id)
     if record is None or not record.signals:
-        return
+        return  # The backlog is empty too, because a journal always has the first page of its backlog.
     deliver_passed(store, unread_signals.hand_over(store, task, record, state))
 
 
@@ -46,10 +46,9 @@ def send_signal(store: Store, command: SendSignal, child: str = "") -> None:
     key = command.update_key
     if key:  # Only an update has a key. Its caller may resend it, but it must be delivered only once.
         recent_update = updates.find_recent(store, command.task, key)
-        if updates.is_repeated(recent_update, command.name, command.value):
+        if updates.is_repeated(recent_update, command.name, command.value):  # This raises if the contents differ.
             return
-        # Older updates are only in the history, which the proposer has searched for this key.
-        # Reject the command if that search is out of date.
+        # Older updates are only in the history, so the proposer's search for this key must be recent enough.
         store.check_lookup(command.lookup_index)
     task = transitions.live_task(store, command.task)
     record = journals.find_open(store, task.id)
@@ -102,7 +101,7 @@ def _check_start_signal(store: Store, request: NewTask, receiver: TaskId) -> int
     if options is None or not options.unique_key or options.debounce_ms or request.after:
         raise Rejection("malformed.signal", field="signal")
     known = updates.find_recent(store, receiver, request.key) if signal.is_update else None
-    if updates.is_repeated(known, signal.name, signal.value):
+    if updates.is_repeated(known, signal.name, signal.value):  # This raises if the contents differ.
         return 0  # A repeated update is not delivered again.
     record = journals.find_open(store, receiver)
     declared = store.declaration_of(request.handler)

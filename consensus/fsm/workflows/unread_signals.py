@@ -215,8 +215,7 @@ def hand_over(store: Store, task: Task, record: WorkflowRecord, state: State) ->
     runtime = runtime_of(task)
     has_updates = task.id in store.workflows.update_index.pending
     if state is not State.FAILED and not record.unread_signals and not has_updates:
-        # This is the usual end. There is nothing to pass on or settle, so the journal, which can be long, is not
-        # decoded.
+        # Nothing has to be passed on or settled. This shortcut only saves decoding a long journal at the usual end.
         record.inherited_fate = "pass_on"
         runtime.summary = replace(runtime.summary, dropped_signals=0)
         return None
@@ -382,8 +381,8 @@ def _has_noticed_any(found: JournalSignals, positions: Iterable[int]) -> bool:
 def _withdraw(store: Store, record: WorkflowRecord, found: JournalSignals, withdrawal: SignalsWithdrawn) -> None:
     """Append `withdrawal` to a journal, so that a manual retry skips the unread signals that it lists.
 
-    With a `next_run`, that run receives copies of the signals. They then no longer count as unread here, and most of
-    their values are erased from this journal. The erasure saves space: if 1,000 signals pass through a chain of runs
+    With a `next_run`, that run receives copies of the signals. `record` no longer counts them as unread, and most of
+    their values are erased from its journal. The erasure saves space: if 1,000 signals pass through a chain of runs
     that each read one, every run would otherwise archive all the remaining values. A withdrawal without a `next_run`
     lists refused updates, which keep their values.
 

@@ -103,7 +103,7 @@ class Containment:
         has_holder_timed_out = any(job.cancel_reason == "timeout" for job in holders)
         if not has_holder_timed_out and not self._is_overdue(worker, worker.heartbeat.silent_s, now):
             return
-        if worker.dumped_at < hold.began_at:  # The dump shows where the holder is, and takes up to `DUMP_S`.
+        if worker.dumped_at < hold.began_at:  # No dump has been requested during this hold.
             worker.dump_stacks(now)
         if now - worker.dumped_at >= DUMP_S:
             self._respond_to_gil_hold(worker, holders)
@@ -128,6 +128,7 @@ class Containment:
 
         A stall is too long if it has lasted `unresponsive_s`, or if the cluster would soon revoke a delayed attempt.
         If no single asyncio task has blocked the loop for long, all async handlers and workflows become suspects.
+        A worker that is already being evacuated is skipped, because its attempts have been blamed.
         """
         stalled_s = worker.stalled_s
         if stalled_s < STALL_S or worker.evacuation_reason or not self._is_overdue(worker, stalled_s, now):
@@ -163,17 +164,16 @@ class Containment:
         affected an innocent attempt, or if the number of workers is near its limit. The pool requeues the remaining
         attempts after the worker has exited.
         """
-        # These attempts have not been seen in a synchronous handler or step for a while. Only a culprit has a `fault`.
-        not_executing = [job for job in worker.running_jobs if now - job.seen_in_sync_call_at >= ABANDON_AFTER_S]
-        innocent = [job for job in not_executing if not job.fault]
+        outside_sync_call = [job for job in worker.running_jobs if now - job.seen_in_sync_call_at >= ABANDON_AFTER_S]
+        innocent = [job for job in outside_sync_call if not job.fault]  # Only a culprit has a `fault`.
         if innocent or any(not job.fault for job in worker.stopping.values()):
             worker.has_innocent_attempts = True  # This stays set after `_abandon` has removed those attempts.
-        has_synchronous_call = len(not_executing) != len(worker.running_jobs)
+        has_synchronous_call = len(outside_sync_call) != len(worker.running_jobs)
         if has_synchronous_call:
             self._abandon(worker, innocent)
         elif worker.has_innocent_attempts or self._supervisor.is_near_limit:
             # The kill frees the connections and child processes of the innocent attempts, or makes room for another
-            # worker. If neither is needed, the culprit may finish here, which saves running it again.
+            # worker. Without such a need, the worker stays, so that the culprit can finish instead of running again.
             self._supervisor.kill(worker, worker.evacuation_reason)
 
     def _abandon(self, worker: Worker, jobs: list[WorkerJob]) -> None:
@@ -233,9 +233,9 @@ def _credit_gil_delay(worker: Worker, holders: Collection[WorkerJob], now: float
 def blame_for_exit(worker: Worker) -> None:
     """Mark the attempts that may have ended a worker as its culprit or as suspects, so that they run in smaller groups.
 
-    If the peer has killed the worker because of a stall, it has blamed the attempts already, which sets their
-    `next_group_size`. That verdict stays, because the attempts that happened to be executing at the time of the kill
-    did not cause it.
+    If the peer has killed the worker because of a stall, its earlier verdict stays, because the attempts that happened
+    to be executing did not cause the exit. A `next_group_size` shows such a verdict. So does an evacuation, whose
+    blamed attempts may have left the worker by now.
     """
     jobs = [*worker.jobs.values(), *worker.stopping.values()]
     is_blame_assigned = worker.evacuation_reason or any(job.next_group_size for job in jobs)
@@ -261,7 +261,7 @@ def _blame(worker: Worker, suspects: Mapping[WorkerJob, Activity | None], fault:
     [(job, activity)] = suspects.items()
     job.next_group_size = 1
     if job.fault == fault:
-        return  # Each check during a stall gets here, but the culprit is logged once.
+        return  # An earlier check has already recorded and logged this culprit.
     job.fault = fault
     if activity is not None:
         # A worker that is dead or cannot run any thread has dumped its stacks instead of sending them.

@@ -41,7 +41,7 @@ class HandlerEstimate:
 
     @property
     def short_count(self) -> int:
-        """The number of attempts that together still count as short. It is 0 for an unknown or CPU-bound handler."""
+        """How many attempts fit in `SHORT_WORK_MS`, up to `MAX_SHORT_TASKS`, or 0 if the handler `may_need_core`."""
         if self.ran_ms is None or self.cpu_ms >= CPU_BOUND_MS:
             return 0
         return int(SHORT_WORK_MS / max(self.ran_ms, SHORT_WORK_MS / MAX_SHORT_TASKS))

@@ -105,7 +105,7 @@ class CpuWatch:
             self._measured_until = now
 
     def sample_start(self, pid: int, elapsed_s: float) -> bool:
-        """Return whether a starting worker has computed during the last `elapsed_s`."""
+        """Take a sample, and return whether a starting worker has computed in the `elapsed_s` since the last one."""
         used_s = self._read_used_s(pid) if pid else 0.0  # A worker reports its ID with its first step.
         return used_s >= BUSY_START_CPU * elapsed_s
 
@@ -128,7 +128,7 @@ class GilHold:
         """The CPU time and number of waits of each activity's thread at `began_at`."""
 
     def find_holders(self, now: float) -> list[Activity]:
-        """Return the activities that may hold the GIL.
+        """Return the activities that may hold the GIL, and set `is_examined`, for which the pool's timeouts wait.
 
         A thread that waits for the GIL wakes every few milliseconds and uses almost no CPU. The holder therefore either
         computes or never wakes. In the second case, it looks like a thread in a long blocking call, which only

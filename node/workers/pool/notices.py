@@ -43,7 +43,7 @@ class PendingNotices:
     def add_delivery(self, delivery: OutboxDelivery) -> None:
         if len(self._deliveries) == DELIVERIES_MAX:
             log.warning("outbox_hook_skipped", task=self._deliveries[0].task, hint="no worker is available to run it")
-        self._deliveries.append(delivery)
+        self._deliveries.append(delivery)  # A full deque drops its oldest delivery, which the warning has named.
 
     def send_failures(self, worker: Worker) -> None:
         while self._failures:

@@ -232,8 +232,7 @@ class WorkerPool:
             job.attempt = msgspec.structs.replace(job.attempt, journal=page)
         if job.worker is not None:
             job.worker.send(JournalNews(job.slot, page))
-            # The dispatch flushes the worker's pending messages.
-            self._schedule_dispatch()
+            self._schedule_dispatch()  # The dispatch flushes the worker's pending messages.
 
     def evict(self, task: TaskId) -> None:
         self.workflows.cache.evict(task, "stale")
@@ -296,14 +295,14 @@ class WorkerPool:
         """
         if self._unavailable_reason() or handler in self._handlers_awaiting_worker:
             return 0
-        is_culprit = handler == ISOLATED_TASK
-        traits = self.supervisor.manifest.find(handler) or HandlerTraits(isolated=is_culprit)
+        is_isolated_suspect = handler == ISOLATED_TASK
+        traits = self.supervisor.manifest.find(handler) or HandlerTraits(isolated=is_isolated_suspect)
         if traits.isolated and self.supervisor.isolation_problem:
             return 0
         if traits.is_async and not traits.isolated:
             return self._thread_jobs + self.settings.max_async
         slots = self._async_jobs + self.settings.max_threads
-        if is_culprit:
+        if is_isolated_suspect:
             max_culprits = max(1, self.settings.max_threads // 2)  # Culprits tend to keep a thread until their timeout.
             other_jobs = sum([not job.is_isolated_suspect for job in self._jobs.values()])
             return min(slots, other_jobs + max_culprits)
@@ -421,9 +420,8 @@ class WorkerPool:
             if not candidates.workers and self._is_grouped_suspect(job):
                 self.supervisor.request_for_suspects()
                 self._queue.append(job)
-            # Shared workers are serving, but none suits the attempt's namespace, so it needs a new one. An isolated
-            # attempt is exempt, because it uses no shared worker.
             elif not candidates.workers and serving and not job.isolated:
+                # The attempt needs a shared worker, and some are serving, but none suits its namespace.
                 namespaces_without_worker.add(job.attempt.namespace)
                 self._queue.append(job)
             else:
@@ -510,7 +508,7 @@ class WorkerPool:
         self.supervisor.on_assigned(worker, job)
 
     def _unassign_if_unstarted(self, job: WorkerJob) -> bool:
-        """Move an attempt from its worker, if it has one, to the queue. Return False instead if it has started."""
+        """Move an attempt from its worker to the queue unless it has started. Return whether it now has no worker."""
         if (worker := job.worker) is not None:
             if not worker.state.revoke(job.slot):
                 return False
@@ -528,7 +526,7 @@ class WorkerPool:
         returned = dict.fromkeys([job for job in list(jobs) if self._unassign_if_unstarted(job)])  # An ordered set.
         if not returned:
             return
-        # The prefetched attempts have just been moved to the queue, so it now has all those that have not started.
+        # `_unassign_if_unstarted` has moved the prefetched attempts to the queue, which now has all unstarted ones.
         unstarted = set(self._queue)
         self._queue = [job for job in self._queue if job not in returned]
         for job in returned:
@@ -538,7 +536,9 @@ class WorkerPool:
 
     def on_workers_changed(self) -> None:
         if self._check_interval_s == IDLE_INTERVAL_S and not self.supervisor.is_stopping and not self.is_idle:
-            self._schedule_check()  # The pool is no longer idle, and must not wait for its slow timer.
+            # The pool is no longer idle, so its slow timer is replaced. During a shutdown, that could restart the timer
+            # that `close` has cancelled.
+            self._schedule_check()
         self._dispatch()
 
     def on_worker_ready(self) -> None:
@@ -599,7 +599,7 @@ class WorkerPool:
             self._record_timing(worker, job, message.ran_ms, message.cpu_ms)
         outcome = self._review_outcome(worker, job, message.outcome)
         # A service manager sends its stop signal to every process, so a handler may fail only because its child
-        # process has ended. Such an attempt must not use up a retry.
+        # process has ended. Such an attempt must not use up a retry, unless it had been asked to stop anyway.
         may_have_failed_by_signal = message.signalled and not job.cancel_reason
         if may_have_failed_by_signal and isinstance(outcome, Failed):
             if self.supervisor.is_stopping:
@@ -625,8 +625,9 @@ class WorkerPool:
         if _may_have_timed_out_in_stall(job, outcome):
             return _requeue_delayed(job, worker.bisected_group_size)
         if isinstance(outcome, Returned) and outcome.group_size and worker.is_process:
-            # A worker sets `group_size` if another handler has cancelled this attempt's asyncio task. That may have
-            # been any handler in the worker, so the attempt next runs with half as many neighbours.
+            # A worker sets `group_size` to 1 if a handler has cancelled this attempt's asyncio task. Any handler in the
+            # worker may have done so, so the attempt next runs with half as many neighbours. An in-process worker
+            # cannot be split into groups, so its 1 stays, with which the next such cancellation is not requeued.
             return Returned(outcome.reason, worker.bisected_group_size)
         if isinstance(outcome, Succeeded) and (outcome.staged or outcome.effects):
             # User code could have bypassed the validation in the worker.
@@ -698,8 +699,9 @@ class WorkerPool:
     def _find_requesting_job(self, worker: Worker, task: TaskId, fence: int) -> WorkerJob | None:
         """Return the attempt that a request names, or None if the worker may not act for it."""
         job = self._jobs.get((task, fence))
-        if job is None and fence != 0:  # Only an offline attempt has the fence 0.
-            # A stopping attempt may still release its locks. The cluster rejects its other writes.
+        if job is None and fence != 0:
+            # A stopping attempt has left `_jobs`, but may still release its locks. The cluster rejects its other writes
+            # by their fencing token. An offline attempt has no token (0), so the pool itself refuses its requests.
             job = next((each for each in worker.stopping.values() if each.key == (task, fence)), None)
         if job is None:
             return None
@@ -723,7 +725,7 @@ class WorkerPool:
         self.request_listener(_bind_to_attempt(job.attempt, write), on_written)
 
     def _set_progress(self, job: WorkerJob, at: float) -> None:
-        if self._jobs.get(key := job.key) is job:
+        if self._jobs.get(key := job.key) is job:  # The attempt may be stopping, or have ended during its write.
             job.progress_at = at
             self._jobs[key] = self._jobs.pop(key)  # `short_slots_for` expects the oldest progress first.
 
@@ -773,9 +775,8 @@ class WorkerPool:
         job.worker.detach(job)
         # A timeout does not count if neighbours delayed the attempt for so long that it has not had its full time.
         has_timed_out = job.cancel_reason == "timeout" and not job.has_timed_out_in_stall
-        # In a shared worker, a neighbour may have caused the timeout, so the last branch requeues the attempt instead.
-        # That is impossible for an offline attempt, which runs without a quorum.
         if has_timed_out and (job.isolated or job.is_offline):
+            # In a shared worker, a neighbour may have caused the timeout, but an offline attempt cannot be requeued.
             self._report(job, self._decide_timeout_outcome(job))
         elif job.stop_reason not in ("", "timeout"):  # It was being stopped anyway, for example by a cancellation.
             self._report(job, Returned(job.stop_reason))
@@ -790,7 +791,7 @@ class WorkerPool:
             self._report(job, requeue_lost(job, reason))
 
     def _restart_offline(self, job: WorkerJob) -> None:
-        """Run a lost attempt again here. Without a quorum, the cluster can neither requeue it nor record a suspect."""
+        """Run a lost offline attempt again on this peer, as the cluster cannot requeue it or store its group size."""
         self._forget(job)
         group_size = job.next_group_size or job.attempt.group_size
         self.start(msgspec.structs.replace(job.attempt, group_size=group_size))
@@ -925,7 +926,6 @@ class WorkerPool:
         elapsed_s = min(now - self._checked_at, RECOVERY_CHECK_S)
         self._checked_at = now
         self.workflows.cache.evict_idle(now - self.settings.cache_idle_s)
-        # The supervisor may start more workers for the queued attempts that could be CPU-bound.
         self.supervisor.check(now, elapsed_s, waiting_for_core=sum([job.may_need_core for job in self._queue]))
         self._containment.check(now, elapsed_s)
         for worker in self.supervisor.workers:
@@ -1022,11 +1022,11 @@ class WorkerPool:
             self._report(job, self._decide_timeout_outcome(job))
 
     def _stop_without_answer(self, worker: Worker, job: WorkerJob, now: float) -> None:
-        """Report a stopping attempt whose worker has not answered the request to stop, because a handler holds the GIL.
+        """Report an attempt as stopping although its worker has not answered the request to stop with a stack.
 
-        The answer would have included the attempt's stack, so this method takes it from the worker's latest dump of all
-        stacks. One dump is requested for each hold of the GIL, and serves all attempts. Each periodic check calls this
-        method until the attempt is reported.
+        A worker sends no stack while the GIL is held, or if the attempt only waits for a blocked event loop. For each
+        hold of the GIL, this method requests one dump, from which the stacks of all attempts are taken. Each periodic
+        check calls the method until the attempt is reported.
         """
         last_beat_at = worker.state.thread_beat_at  # The heartbeat stops while the GIL is held.
         is_gil_still_held = last_beat_at <= now - STACK_WAIT_S

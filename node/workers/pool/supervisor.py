@@ -198,7 +198,7 @@ class WorkerSupervisor:
         self._is_start_failure_fatal = wait_s is None
         self._start_worker(isolated=False)
         await self.wait_for_first_start(wait_s)
-        if self._is_start_failure_fatal:  # `_on_ready` would have cleared the flag, so the worker has failed.
+        if self._is_start_failure_fatal:  # A successful start clears this flag during the wait, in `_on_ready`.
             raise HandlerModuleError(self._start_problem)
 
     async def wait_for_first_start(self, wait_s: float | None) -> None:
@@ -521,7 +521,7 @@ class WorkerSupervisor:
         if not worker.ready:
             self._check_start(worker, now, elapsed_s)
         elif not worker.is_process:
-            return  # The peer can neither replace this worker nor add another.
+            return  # An in-process worker cannot be replaced, so its health is not checked.
         elif worker.stop_deadline is None:
             self._check_process(worker, now, elapsed_s)
         elif self._clock.now() >= worker.stop_deadline:
@@ -565,18 +565,18 @@ class WorkerSupervisor:
         if age_s >= SLOW_START_S and not worker.start.is_logged_as_slow:
             worker.start.is_logged_as_slow = True
             log.warning("worker_start_slow", waited_s=round(age_s), step=worker.start.step)
-        # A thread cannot be killed, and a second one would run the hooks concurrently on the same module globals.
+        # An in-process start is never aborted: its thread cannot be killed, so a retry would run the hooks beside it.
         if worker.is_process and worker.start.waited_s > self._start_timeout_s:
             # The application may only be slow to start, so the next worker gets twice as long.
             _, longest_timeout_s = START_TIMEOUT_S
             self._start_timeout_s = min(longest_timeout_s, 2 * worker.start.waited_s)
             self._abort_start(worker, f"it was still {worker.start.step} after {age_s:.0f} s", is_hung=True)
             if self._fork_server is not None and self._fork_server.has_pending_forks:
-                self._fork_server.process.kill("it did not respond")  # It has not even forked the worker.
+                self._fork_server.process.kill("it did not respond")  # The server has left a fork unanswered.
 
     def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
         self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
-        worker.stop_deadline = self._clock.now()  # The exit that follows is not another failure.
+        worker.stop_deadline = self._clock.now()  # With a deadline, `on_exit` does not count a second failure.
         worker.kill("it failed to start")
 
     def _check_process(self, worker: Worker, now: float, elapsed_s: float) -> None:
@@ -605,14 +605,13 @@ class WorkerSupervisor:
     def _is_unresponsive(self, worker: Worker) -> bool:
         """Return whether a worker has been silent for too long, and no running attempt can be the cause.
 
-        A silent worker with a running attempt is normally left alone here, because its handler may only be holding the
-        GIL. `Containment` and the attempt's timeout deal with that.
+        A running handler may only be holding the GIL, which `Containment` and the attempt's timeout deal with.
         """
         if worker.heartbeat.silent_s < self._settings.unresponsive_s:
             return False
         if not worker.running_jobs:
             return True
-        return is_process_stopped(worker.pid)  # After SIGSTOP, its attempts would stay until their timeouts.
+        return is_process_stopped(worker.pid)  # SIGSTOP would otherwise hold the attempts until their timeouts.
 
     def _check_memory(self, worker: Worker) -> None:
         """Retire a worker process that uses more than `recycle_above_bytes`."""

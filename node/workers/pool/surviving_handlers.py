@@ -34,7 +34,7 @@ class SurvivingHandlers:
         self._directory = directory
         self._tasks = {TaskId(path.name.removeprefix(PREFIX)) for path in directory.glob(f"{PREFIX}*")}
         for task in sorted(self._tasks):
-            if self.is_running(task):
+            if self.is_running(task):  # This call deletes an unlocked file, and removes its task from `_tasks`.
                 log.warning("handler_still_running", task=task, hint="the task starts again when its handler returns")
 
     def is_running(self, task: TaskId) -> bool:

@@ -35,7 +35,7 @@ from quorate.node.workers.protocol.shared_state import SLOTS, SharedState
 from quorate.scheduling.model.task import Attempt, Failed, Returned, TaskId
 
 IDLE_TIMEOUT_S = 30.0
-"""Workers beyond the first of each kind are stopped after being idle for this long."""
+"""A worker that the supervisor does not keep ready is stopped after being idle for this long."""
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -99,7 +99,7 @@ class WorkerJob:
         return silent_s >= find_silence_limit_s(self.attempt, self.step_timeout_ms) + extension_s
 
     def has_waited(self, limit_s: float, now: float) -> bool:
-        """Return whether the attempt was queued `limit_s` ago. An offline one may wait, as it cannot be returned."""
+        """Return whether the attempt has waited `limit_s` and can go back to the cluster, unlike an offline one."""
         return now - self.queued_at >= limit_s and not self.is_offline
 
     @property
@@ -142,7 +142,7 @@ class NamespaceAffinity:
         """The namespace of all attempts so far. It is "" before the first attempt, and None if there were several."""
 
     def suits(self, job: WorkerJob) -> bool:
-        """Return whether the attempt can run here without putting an async handler beside another namespace."""
+        """Return whether the attempt can join the worker without an async handler meeting another namespace."""
         return self._namespace in ("", job.attempt.namespace) or not (job.is_async or self.is_reserved)
 
     def add(self, job: WorkerJob) -> None:
@@ -257,7 +257,7 @@ class Worker(ABC):
         self.async_workflows = 0
         """The number of `jobs` that are async workflows."""
         self.step_limit = 1
-        """This worker's share of `workers.max` for the synchronous steps of those workflows."""
+        """This worker's share of `workers.max` for the synchronous steps of those workflows, plus `thread_limit`."""
         self.core_jobs = 0
         """The number of `jobs` whose handler is CPU-bound, or may be because it has never finished on this peer."""
         self._slots = SlotAllocator()
@@ -355,9 +355,8 @@ class Worker(ABC):
     def release_slot(self, slot: int) -> WorkerJob | None:
         """Free a slot for which the worker has sent `AttemptFinished`, and return the attempt that had it.
 
-        The attempt may be one of `jobs`, which is then detached, or one of `stopping`, which is then removed from
-        there. In both cases, the caller must report its final outcome. The result is None if the attempt is in neither,
-        because the pool has already taken it back or reported it.
+        The attempt leaves `jobs` or `stopping`, and the caller must report its final outcome. The result is None if the
+        pool has already taken the attempt back or reported its outcome.
         """
         self._slots.release(slot)
         if (job := self.jobs.get(slot)) is not None:

@@ -86,15 +86,14 @@ class ActiveAttempts:
     def finish(self, message: AttemptFinished, *, batch: bool) -> None:
         """Remove an attempt and send its outcome. If that cannot be encoded, send a failure without retries instead.
 
-        This also disconnects the attempt's context from its log and closes its blob files. In a process that the
-        handler has forked, it exits instead, so that only the worker sends an outcome.
+        A process that the handler has forked exits instead, so that only the worker sends an outcome.
         """
         self._peer.exit_if_in_forked_child()
         # A stop signal such as SIGTERM may have reached both this process and a subprocess of the handler. The peer is
         # told of the signal, so that a failure that the signal has caused does not use up a retry.
         message.signalled = self._is_signalled()
         active = self._by_slot.pop(message.slot)
-        # A thread or asyncio task of the handler may keep the context. It no longer works for the attempt or its log.
+        # A background thread or asyncio task may keep the context, but must no longer use the attempt's slot or log.
         active.link.slot = NO_SLOT
         active.context.recorder = None
         active.link.task = None

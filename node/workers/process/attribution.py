@@ -75,7 +75,7 @@ class AttributedCoroutine(Coroutine[Any, Any, Any]):
 
 
 _abandoned_tasks: set[object] = set()
-"""The garbage collector would otherwise run their `finally` blocks while another worker repeats their attempts."""
+"""The asyncio tasks of abandoned attempts, whose cleanup must not run while another worker repeats the attempts."""
 
 
 class AttributingTaskFactory:

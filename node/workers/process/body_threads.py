@@ -153,8 +153,7 @@ class BodyThreads:
         """Wait until the next queued turn may start. Return False if other threads have emptied the queue instead.
 
         The next turn may start when the latest turn has ended or blocked, which clears `_latest_turn`, or is overdue.
-        The time that a turn gets grows with the square of the number of running turns. Hundreds of long replays would
-        otherwise get a thread each, and the worker's heartbeat would wait behind all of them for the GIL.
+        A turn's time grows quadratically with the running turns, so that hundreds of replays do not get a thread each.
         """
         self._has_standby = True
         while self._queue and self._latest_turn:

@@ -54,7 +54,7 @@ class AttemptExecutor(ThreadPoolExecutor):
         """Run `call` as an activity of the attempt `owner`, so that the peer can see whose code this thread runs."""
         activity_id = self._state.enter(NO_SLOT if owner is None else owner.slot, ActivityKind.CALL)
         if activity_id == ABANDONED:
-            raise CancelledError  # The peer has requeued the attempt, so its code must not run here.
+            raise CancelledError  # The peer has requeued the attempt, so its code must not run in this worker.
         try:
             return call()
         finally:
@@ -89,11 +89,7 @@ def _create_greenlet_loop() -> asyncio.AbstractEventLoop:
     other_loop = None
 
     def select_without_loop(timeout: float | None = None) -> Any:
-        """Wait for I/O events, while gevent runs the other greenlets of this thread.
-
-        asyncio records only one running loop per thread, so `other_loop`, which those greenlets last saw, replaces the
-        worker's loop during the wait.
-        """
+        """Wait for I/O events. Meanwhile, the running loop is `other_loop`, which the other greenlets last saw."""
         nonlocal other_loop
         with switch_loop(other_loop):
             events = select(timeout)

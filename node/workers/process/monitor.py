@@ -140,8 +140,8 @@ class Monitor:
     def _retry_refused_threads(self) -> None:
         """Start the threads that the OS has refused earlier.
 
-        If it still refuses one, make the workflows use fewer threads, and ask the peer to evict the parked workflows
-        that hold a thread.
+        If the OS still refuses one, make the workflows use fewer threads, and ask the peer to evict the parked
+        workflows that hold a thread.
         """
         has_threads = [self.loop.ensure_thread(), self.threads.ensure_thread(), self.workflows.threads.ensure_standby()]
         if not all(has_threads):
@@ -159,9 +159,10 @@ class Monitor:
             if activity.kind != ActivityKind.LOOP:
                 continue
             if activity.thread in self.peer.threads_awaiting_peer:
-                self.state.renew(activity)  # The task waits for a large value, so the peer must not blame it.
+                self.state.renew(activity)
             elif now - activity.since > LOOP_STACK_S and self.state.has_lease() and not self.mode.isolated:
-                # Without a lease, the peer may not be reading. In an isolated worker, the task delays no other attempt.
+                # A peer without a lease may be frozen, so the messages would pile up. An isolated worker needs no
+                # report, because the task delays no other attempt.
                 self.peer.send(LoopStack(format_thread_stack(activity.thread)), batch=True)
 
     def _sleep(self, lease_remaining_s: float) -> None:
@@ -169,7 +170,9 @@ class Monitor:
         interval_s = self._choose_interval_s()
         # If the next tick comes much later than this interval, the clock counts the delay as a pause of the machine.
         self.clock.tick(interval_s)
+        # If `stop` was called just before `_run` cleared `wake`, that wake-up is lost, and only `_is_stopped` shows it.
         if not self._is_stopped:
+            # An expired lease has no time remaining, and using that as the timeout would make the monitor spin.
             self.wake.wait(lease_remaining_s if 0 < lease_remaining_s < interval_s else interval_s)
 
     def _choose_interval_s(self) -> float:

@@ -92,7 +92,10 @@ def _wait_for(worker: int, parent: int) -> int:
 
 
 def _kill_descendants() -> None:
-    """Kill one generation at a time. The children of a killed process become children of this process."""
+    """Kill one generation at a time. The children of a killed process become children of this process.
+
+    A child that cannot be killed is left out of `killed`, because waiting for that child could take forever.
+    """
     while killed := [child for child in _list_children() if _kill(child)]:
         for child in killed:
             os.waitpid(child, 0)

@@ -209,6 +209,7 @@ class AttemptRunner:
             return "many calls of asyncio.to_thread have outlived their attempts"
         if self._process is not None and self._process.has_used_up_descriptors:
             return "it has nearly reached its open-file limit; a handler may be leaking files or sockets"
+        # An isolated worker needs no replacement, because `_begin` restores its directory before each attempt.
         if self._process is not None and not self._mode.isolated and self._process.has_changed_directory:
             return 'a handler changed the working directory of all its attempts; declare isolation="process" on it'
         return ""
@@ -337,8 +338,9 @@ class AttemptRunner:
         reported as `no_free_thread`, even if a thread is idle.
         """
         reason = active.context.peek_stop_reason()
+        # `state.begin` publishes the start time to the peer, so it is evaluated last. It fails for a revoked attempt.
         if not reason and (self._attempts.is_draining or not self._state.begin(active.slot)):
-            reason = "no_free_thread"  # The worker is draining, or `begin` has found that the attempt is revoked.
+            reason = "no_free_thread"
         if reason:
             self._attempts.finish(AttemptFinished(active.slot, Returned(reason, has_started=False)), batch=True)
             return False
@@ -380,8 +382,7 @@ class AttemptRunner:
         cpu_ms = (time.thread_time() - cpu_before_s) * 1000
         # If other attempts are queued, `batch` leaves the message to the writer thread, which sends several together.
         self._attempts.finish(AttemptFinished(active.slot, outcome, ran_ms, cpu_ms), batch=self._threads.has_queued)
-        # `enter_call` has recorded this thread as an activity, which ends here.
-        self._attempts.leave(active.link.activity_id)
+        self._attempts.leave(active.link.activity_id)  # `enter_call` has stored this ID.
 
     async def _run_async(self, active: ActiveAttempt) -> None:
         """Run an async handler in the current asyncio task, and send its outcome.
@@ -401,9 +402,9 @@ class AttemptRunner:
         outcome = await invoke_async_handler(handler, context)
         # Cancelling `asyncio.to_thread` does not stop its thread, which is still a part of the attempt.
         while context.cancelled.reason and self._loop.executor.has_calls(context):
-            # The worker raises an exception in that thread only while `is_interrupted` is false, and announces this to
-            # the peer first. Before the announcement, only the cancellation of the asyncio task can have set the flag,
-            # so clear it. After the announcement, keep its value, so that the thread gets only one exception.
+            # Cancelling the asyncio task has set `is_interrupted`, which keeps the monitor from interrupting that
+            # thread. Clear the flag, but only until the monitor announces an interruption. Clearing it afterwards would
+            # raise a second `Interrupted` in the thread's cleanup.
             context.notifier.is_interrupted &= link.is_interruption_announced
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.sleep(STOP_POLL_S)

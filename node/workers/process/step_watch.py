@@ -119,7 +119,7 @@ class StepWatch:
         self.has_stuck_step = False
         for watched in steps:
             if self._attempts.is_abandoned(watched.active):
-                self._forget(watched.step)  # It can neither continue nor stop, and another worker repeats it.
+                self._forget(watched.step)  # The step is suspended forever, and another worker repeats it.
             elif watched.outcome is not None and not _has_threads(watched.step, watched.outcome):
                 self._forget(watched.step)
                 watched.step.report(watched.outcome)
@@ -129,7 +129,7 @@ class StepWatch:
     def _check_running(self, watched: _Watched, now: float) -> None:
         """Time out a step that is due, stop one that was asked to, and update `is_urgent` and `has_stuck_step`."""
         step = watched.step
-        if now >= watched.due_at and step in self._steps:  # Its own thread may have ended it during this check.
+        if now >= watched.due_at and step in self._steps:  # The step may have ended since `check` listed it.
             watched.due_at = math.inf  # A step times out only once.
             step.time_out(self._format_stack(watched))
         if step.context.cancelled.reason:
@@ -137,7 +137,6 @@ class StepWatch:
         # `stopped_at` is when the step was first asked to stop, or infinity if it has not been asked.
         is_stopping = watched.stopped_at <= now < watched.stopped_at + CLEANUP_S
         is_due_soon = watched.due_at - now < DUE_SOON_S
-        # The monitor checks again sooner if any step is urgent.
         self.is_urgent |= is_stopping or is_due_soon
         self.has_stuck_step |= step.is_stuck
 
@@ -194,8 +193,10 @@ class StepWatch:
         if now - watched.stopped_at < grace_s(context):
             return
         if watched.outcome is not None and not watched.is_interruption_announced:
-            # The step's function has ended, but one of its threads has not. Cancelling the step's asyncio task has set
-            # `is_interrupted`, although that thread got no exception. Clear the flag, so that it gets one below.
+            # The step's function has ended, but one of its threads still runs, as after a cancelled `to_thread`.
+            # `Interrupted` is always announced first, so only the cancellation can have set `is_interrupted` so far.
+            # Clearing the flag lets the thread be interrupted. Clearing it after the announcement too would raise
+            # `Interrupted` again at every check, and break the thread's cleanup.
             context.notifier.is_interrupted = False
         if self._mode.may_interrupt and not context.notifier.is_interrupted:
             self._interrupt(watched)
@@ -210,7 +211,7 @@ class StepWatch:
         has_timed_out = step.timeout is not None
         # A step that was only cancelled is not stuck yet, because its cleanup may use the rest of its timeout.
         if has_timed_out or watched.outcome is not None:
-            # Each check gets here again, and must not postpone the deadline.
+            # The first check sets the deadline, and `min` keeps later checks from postponing it.
             watched.stuck_deadline = min(watched.stuck_deadline, now + CLEANUP_S)
         if now >= watched.stuck_deadline and not step.is_stuck:
             step.is_stuck = True

@@ -60,7 +60,7 @@ class AttemptStopper:
         monitor interrupts a handler only if the worker's mode permits that.
         """
         if active.link.stopped_at:
-            return  # It has been asked before, and keeps the first reason.
+            return  # The attempt was asked to stop before, and keeps the first reason.
         active.link.stopped_at = self.clock.now()
         frames = self._find_executing_frames(active)
         # An attempt that only waits for a blocked event loop is not at fault, so no stack is sent for it.
@@ -119,8 +119,8 @@ class AttemptStopper:
         """Try to interrupt each handler that has had its time to stop by itself. A try may miss, so this is polled.
 
         An attempt leaves `_to_interrupt` when it has finished, or when `Interrupted` has been raised in its thread.
-        Both that exception and the cancellation of an asyncio task set `is_interrupted`. Only the exception is first
-        announced to the peer, so `is_interruption_announced` tells the two apart.
+        Cancelling an asyncio task also sets `is_interrupted`, but without an announcement. Such an attempt stays,
+        because the runner clears the flag if a call of `asyncio.to_thread` outlives the handler.
         """
         now = self.clock.now()
         for slot, active in list(self._to_interrupt.items()):

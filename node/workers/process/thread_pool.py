@@ -144,7 +144,7 @@ class ThreadPool:
             woken = wake.acquire(timeout=timeout_s)
         finally:
             self._lock.acquire()
-        if woken or wake.acquire(blocking=False):  # It may have been woken between the timeout and the lock.
+        if woken or wake.acquire(blocking=False):  # A wake-up may follow the timeout while `_lock` is still free.
             self._is_wakeup_pending = False
             return True
         self._idle.remove(wake)

@@ -106,7 +106,7 @@ class WorkflowHosts:
         return self._has_cache and not self.is_closed and not is_short_of_threads
 
     def take(self, attempt: Attempt, handler: Handler | None) -> "WorkflowHost | None":
-        """Return the parked workflow that an attempt continues. Evict one that the attempt must not continue."""
+        """Remove the task's parked workflow, and return it if the attempt may continue it. Otherwise, evict it."""
         host = self.parked.pop(attempt.task, None)
         if host is None:
             return None
@@ -126,7 +126,7 @@ class WorkflowHosts:
     def evict(self, task: TaskId, fence: int) -> None:
         """Evict the workflow that the attempt with this fencing token has parked, if it is still there."""
         host = self.parked.get(task)
-        # Two threads may get here at shutdown, and only the one that removes the host evicts it.
+        # `close` and `WorkflowHost.finish` can race at shutdown. Only the thread whose `pop` gets the host evicts it.
         if host is not None and host.fence == fence and self.parked.pop(task, None) is host:
             host.evict()
 
@@ -188,7 +188,7 @@ class WorkflowHosts:
         now = self._clock.now()
         for host in self.unwinding.copy():
             if host.execution.thread is None:
-                continue  # It is still queued for a thread, and that wait does not count against the limit.
+                continue  # The function is waiting for a thread, so it has no running code to interrupt.
             # The initial value is infinite, so only the first check that finds the function running sets it.
             host.unwinding_since = min(host.unwinding_since, now)
             if now - host.unwinding_since > limit_s and host.stop_unwinding(may_interrupt=self._may_interrupt):
@@ -268,7 +268,7 @@ class WorkflowHost:
         context = self.execution.context
         greenlet = self._active.link.greenlet
         blocked = self._hosts.blocked_threads
-        if self._interruption is None:  # The function is logged only once.
+        if self._interruption is None:  # No earlier call has found the function running and logged it.
             threads = {} if self.execution.thread is None else find_threads(context, greenlet, blocked)
             if not threads:
                 return False
@@ -314,7 +314,7 @@ class WorkflowHost:
         self._turn.begin()
         self._activity_id = self._attempts.enter_body(self._active)
         if self._activity_id == ABANDONED:
-            return  # The peer has requeued the attempt, so its code must not run here.
+            return  # The peer has requeued the attempt, so its code must not run in this worker.
         wait = self.execution.run()
         self._attempts.leave(self._activity_id)
         if wait is None:
@@ -356,7 +356,7 @@ class WorkflowHost:
             self._unblocked.acquire()
         self._activity_id = self._attempts.enter_body(self._active)
         if self._activity_id == ABANDONED:
-            wait_forever()  # The peer has requeued the attempt, so the function must not continue here.
+            wait_forever()  # The peer has requeued the attempt, so the function must not continue in this worker.
         self._hosts.blocked_threads.discard(thread)
 
     def _wake_after(self, delay_s: float) -> None:

@@ -263,7 +263,7 @@ class LoopStack(_Message):
 
 
 class AttemptInterrupted(_Message):
-    """The worker is about to raise `Interrupted` in a handler. A worker process starts no attempts afterwards."""
+    """The worker is about to raise `Interrupted`, or a step is stuck. A worker process then starts no attempts."""
 
     slot: int
 
