@@ -160,7 +160,8 @@ class Peer:
                     return
             node = self._create_node()
             await node.start()
-            self._node, self._host_lock = node, host_lock.pop_all()
+            self._node = node
+            self._host_lock = host_lock.pop_all()
             self._has_seen_data = True
 
     def _check_data(self) -> None:

@@ -520,7 +520,8 @@ class Node:
             self._snapshots_installed = installed
             self.on_state_replaced()
         if now - self._usage_sampled_at >= usage_interval_s:
-            self._usage_sampled_at, used = now, measure_usage(self.host)
+            self._usage_sampled_at = now
+            used = measure_usage(self.host)
             self.peer.meter.record_host_usage(used.cpu, used.memory)
             self.pool.workflows.on_memory_sampled(used.memory)
         if now - self._inbox_cleared_at >= blobs.ABANDONED_S / 2:

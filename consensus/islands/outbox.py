@@ -269,7 +269,8 @@ class Outbox:
         keyed = tuple(map(with_delivery_key, tasks))
         ids = tuple([task.id for task in keyed])
         entry = OutboxEntry(self._last + 1, self._replica.ports.clock.wall_ms(), keyed, ids, remote=remote)
-        entry.principal, entry.namespaces = tasks[0].principal, tuple(sorted({task.namespace for task in tasks}))
+        entry.principal = tasks[0].principal
+        entry.namespaces = tuple(sorted({task.namespace for task in tasks}))
         data = encode_checked(MAGIC, entry)
         if self.waiting >= MAX_WAITING or self.size_bytes + len(data) > MAX_BYTES:
             detail = f"the outbox is full ({self.waiting:,} requests, {self.size_bytes:,} bytes); retry later"
@@ -406,7 +407,8 @@ class Outbox:
         self._dequeue(entry)
         entry.settled_ms = self._replica.ports.clock.wall_ms()
         if isinstance(outcome, Done):
-            entry.state, entry.task_ids = "delivered", tuple(map(TaskId, outcome.value))
+            entry.state = "delivered"
+            entry.task_ids = tuple(map(TaskId, outcome.value))
         elif isinstance(outcome, Unknown):
             entry.state = "unknown"
             entry.reason = f"unknown: {outcome.detail}"

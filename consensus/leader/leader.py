@@ -98,7 +98,9 @@ class Leader:
         if self._clock is not None:
             batch = self._batch
             self._batch = OpBatch()
-            self._clock, self._bulk, self._delay = None, BulkPacer(), CommitDelay()
+            self._clock = None
+            self._bulk = BulkPacer()
+            self._delay = CommitDelay()
             self.leases.end_term()
             self._reject(chain(batch.reserved.ops, batch.regular.ops, batch.bulk.ops), "not_leader")
 

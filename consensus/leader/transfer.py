@@ -247,7 +247,8 @@ class ManualTransfers:
         if pending is None or pending.sent_to is None or pending.sent_to[0] != sender:
             return
         if not message.is_leader:
-            pending.sent_to, pending.check_at = None, self._replica.now() + RESEND_S
+            pending.sent_to = None
+            pending.check_at = self._replica.now() + RESEND_S
         elif message.reason:
             del self._pending[message.number]
             pending.reply(Refused("cannot_take_over", message.reason, "to"), 0)

@@ -41,7 +41,9 @@ class ClusterTime:
     def observe(self, term: int, elapsed: int) -> None:
         """Record the cluster monotonic time that the leader of `term` has reported."""
         if term == self._machine().term:
-            self._term, self._elapsed, self._observed_at = term, elapsed, self._monotonic()
+            self._term = term
+            self._elapsed = elapsed
+            self._observed_at = self._monotonic()
             self._age_origin_ms = elapsed + self._machine().adjustments.downtime_ms - int(self._observed_at * 1000)
 
     @property

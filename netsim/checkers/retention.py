@@ -83,7 +83,9 @@ class RetentionChanges(Checker):
         if self._limits is not None and self._limits != machine.limits and machine.end_seq:
             self._check_lowered(host.live_peer, self._limits)
             self._check_expired(host)
-        self._applied, self._limits, self._floor = machine.index, machine.limits, machine.history_floor()
+        self._applied = machine.index
+        self._limits = machine.limits
+        self._floor = machine.history_floor()
 
     def _check_lowered(self, peer: Peer, before: Limits) -> None:
         for name in RetentionLimits.__struct_fields__:

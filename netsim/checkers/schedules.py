@@ -99,7 +99,9 @@ class OccurrenceOnce(LedgerChecker):
                 schedule.generation = entry.at
         elif isinstance(command, ResumeSchedule):
             if schedule.paused and command.generation == schedule.generation:
-                schedule.paused, schedule.generation, schedule.next_ms = False, entry.at, _first_ms(entry, command)
+                schedule.paused = False
+                schedule.generation = entry.at
+                schedule.next_ms = _first_ms(entry, command)
         else:
             self._fire(entry, name, command, schedule)
 

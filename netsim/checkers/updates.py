@@ -98,7 +98,8 @@ class StartSignalsDelivered(_RunChecker):
 
 class UpdatesAnswered(_RunChecker):
     def end(self) -> None:
-        (readers, forced), handling = self._list_readers(), self._list_handling()
+        readers, forced = self._list_readers()
+        handling = self._list_handling()
         interruptible = {
             (execution.task, index)
             for execution in self.world.workflows.executions

@@ -128,7 +128,9 @@ def _tasks(events: Sequence[TraceEvent], seconds: float, formatter: EventFormatt
             yield running[key]
         elif event.kind == "attempt_over" and key in running:
             span = running.pop(key)
-            span.until, span.kind, span.title = event.at, str(event.fields["how"]), formatter.describe(event)
+            span.until = event.at
+            span.kind = str(event.fields["how"])
+            span.title = formatter.describe(event)
         elif event.kind in CRASH_EVENTS:
             for span in [running.pop(lost) for lost in list(running) if lost[0] == event.peer]:
                 span.until = event.at
@@ -141,7 +143,8 @@ def _requests(events: Sequence[TraceEvent], seconds: float, formatter: EventForm
     for event in (event for event in events if event.kind == "invoke"):
         span = ChartSpan(event.peer, "unanswered", event.at, seconds, formatter.describe(event))
         if response := responses.get(event.fields["n"]):
-            span.until, span.kind = response.at, str(response.fields["outcome"])
+            span.until = response.at
+            span.kind = str(response.fields["outcome"])
             span.title += f" → {describe_outcome(response.fields)}"
         yield span
 

@@ -114,7 +114,8 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
     if task.options is not None:
         render_options(info, task.options, task.throttle)
         if task.options.schedule:
-            info.schedule, info.occurrence = task.options.schedule, format_optional_time(task.options.occurrence_ms)
+            info.schedule = task.options.schedule
+            info.occurrence = format_optional_time(task.options.occurrence_ms)
         _add_failure_handler(info, task)
     if task.runtime is not None and task.runtime.plans:
         info.recovery = render_recovery(task)

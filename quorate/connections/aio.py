@@ -82,7 +82,8 @@ class _Connector(aiohttp.BaseConnector):
             raise UnreachableError("the client is closed")
 
     async def connect(self, req: aiohttp.ClientRequest, *args: Any, **kwargs: Any) -> aiohttp.connector.Connection:
-        connection, exchange = await super().connect(req, *args, **kwargs), self.exchanges[req]
+        connection = await super().connect(req, *args, **kwargs)
+        exchange = self.exchanges[req]
         server = req.url.raw_host, req.url.port
         while connection.protocol is not None and self.servers.setdefault(connection.protocol, server) is None:
             if connection.transport is not None:

@@ -172,7 +172,8 @@ class SocketStream(Exchange):
             raise UnreachableError(getattr(cause, "strerror", None) or str(cause)) from error
         finally:
             connection.close()
-        self._socket_class, self._native_thread = socket.socket, threading.get_native_id()
+        self._socket_class = socket.socket
+        self._native_thread = threading.get_native_id()
 
     def exchange(self, data: bytes) -> bytes:
         """Send `data`, and wait until some bytes have arrived. Raise `OSError` if the connection is closed."""

@@ -333,7 +333,9 @@ class WorkflowRun(TaskRun):
         return self.may_cache and is_same_code and attempt.resumed_fence == self.attempt.fence
 
     def continue_with(self, attempt: Attempt) -> None:
-        self.attempt, self.clock, self._outcome = attempt, ContinuousClock(self._host.clock), None
+        self.attempt = attempt
+        self.clock = ContinuousClock(self._host.clock)
+        self._outcome = None
         self.context.begin_attempt(attempt)
         self.context.notifier.add_listener(self.notify)
         self.execution.resume()

@@ -120,7 +120,8 @@ def arm_failpoint(fault: ActiveFault) -> None:
             host.armed = None
 
     for host in fault.hosts:
-        host.armed, host.restart_after_s = str(fault.spec.amount), fault.rng.random()
+        host.armed = str(fault.spec.amount)
+        host.restart_after_s = fault.rng.random()
         host.loses_power = fault.spec.do == "power_at"
         fault.on_end(disarm, host)
 

@@ -82,7 +82,8 @@ async def acquire(service: HttpService, request: HttpRequest, query: api.LockQue
     if session is None or not (fences or tickets):
         raise no_session(owner.session)
     if not fences:
-        request.status, ahead = 202, coordination.ahead_of(tickets[-1])
+        request.status = 202
+        ahead = coordination.ahead_of(tickets[-1])
         return GrantInfo(command.names[0], None, {}, owner.session, owner.name, expires_in(service, session), ahead)
     name, fence = next(iter(fences.items()))
     expires_s = expires_in(service, session, tickets) if tickets else 0.0  # If nothing is held, the lock has expired.

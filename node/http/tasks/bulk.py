@@ -195,7 +195,9 @@ class _BulkAction:
             self.window = self.window.after(found[-1].seq)
             await self.service.admission.background.yield_to_others()
         info.groups = [RetryGroupInfo(count, *each) for each, count in self.effects.most_common(api.MAX_RETRY_GROUPS)]
-        info.done, info.refused, info.reasons = info.matched - reasons.total(), reasons.total(), dict(reasons)
+        info.done = info.matched - reasons.total()
+        info.refused = reasons.total()
+        info.reasons = dict(reasons)
         return info
 
     async def _predict(self, task: Task) -> str:
@@ -251,7 +253,8 @@ class _BulkAction:
         self.audit.finish(stopped)
         outcomes = counts["done"], counts["refused"], counts["unknown"]
         info = BulkSummaryInfo(counts.total(), *outcomes, self._cursor if stopped else None, stopped)
-        info.descendants, info.reasons = descendants, dict(reasons)
+        info.descendants = descendants
+        info.reasons = dict(reasons)
         await stream.write(encode(BulkTrailerInfo(info)) + b"\n")
         await stream.write_eof()
         return response

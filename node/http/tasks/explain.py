@@ -383,7 +383,8 @@ class _Explainer:
                     yield _describe_position(found.ahead, "throttled task")
             case "circuit_open" if breaker := found.breaker:
                 until_ms = self.now.wall_ms + max(0, breaker.due - self.now.elapsed)
-                blocker.key, blocker.since = breaker.name, format_hlc(breaker.since)
+                blocker.key = breaker.name
+                blocker.since = format_hlc(breaker.since)
                 blocker.until = format_time(until_ms) if breaker.state == "open" else None
                 trials = f"start at {blocker.until}" if blocker.until else "are in progress"
                 opened = f"the circuit breaker of handler {breaker.name} opened at {blocker.since}"

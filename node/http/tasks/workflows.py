@@ -130,6 +130,7 @@ def render_entry(number: int, entry: JournalEntry) -> JournalEntryInfo:
         result = fields.pop("result")
         retry_ms = fields.pop("retry_ms")
         fields["outcome"] = "failed" if event.error else "cancelled" if result is None else "succeeded"
-        fields["value"], fields["error"] = result and render_value(result), render_error(event.error)
+        fields["value"] = result and render_value(result)
+        fields["error"] = render_error(event.error)
         fields["retry_s"] = None if retry_ms is None else retry_ms / 1000
     return JournalEntryInfo(number, format_time(entry.at_ms), str(event.__struct_config__.tag), **fields)

@@ -36,7 +36,8 @@ class QuorateLock(locking.Lock):
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
         """Acquire the lock and return whether that succeeded. `blocking` may be a boolean or a timeout in seconds."""
         does_wait, wait_s = utils.convert_blocking(blocking, timeout)
-        name, owner = encode_name(self.name), f"{self._member} #{next(_numbers)}"
+        name = encode_name(self.name)
+        owner = f"{self._member} #{next(_numbers)}"
         if grant := self._client().try_acquire("lock", name, owner, wait_s if does_wait else 0, shared=shared):
             self._grants.append(grant)
         return grant is not None

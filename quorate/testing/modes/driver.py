@@ -69,7 +69,8 @@ class ModeDriver(Driver):
             self._has_turn = True
             try:
                 self.ensure_started()
-                self._workers.started, self._workers.variables = 0, self._copy_variables()
+                self._workers.started = 0
+                self._workers.variables = self._copy_variables()
                 self._set_slots(0)
                 yield
                 if self.is_inline:

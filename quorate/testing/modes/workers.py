@@ -84,7 +84,8 @@ class _CallerRun(TaskRun):
         if self._pool.active is self:
             self._is_resumed = True
             return
-        self._pool.active, self._running_on = self, threading.get_ident()
+        self._pool.active = self
+        self._running_on = threading.get_ident()
         try:
             with switch_loop(None), share_transactions(self._pool.connections):
                 self.run_body()
