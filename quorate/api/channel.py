@@ -1,6 +1,10 @@
 """`/v1/channel`: a WebSocket that carries the most frequent requests, and on which a peer pushes results.
 
-Every message is one JSON object. A peer answers the requests of a channel one at a time and in order.
+The protocol is private, but clients and peers of adjacent releases must understand each other during an upgrade.
+
+- Every message is one JSON object. A peer answers the requests of a channel one at a time and in order.
+- If a channel closes before a response has arrived, the outcome of the request is unknown.
+- A pushed result is only a shortcut. Only a request for the task reports a failure, or reveals a frozen peer.
 """
 
 from typing import Final
@@ -66,7 +70,7 @@ class ChannelResult(msgspec.Struct, tag="result", omit_defaults=True):
 OPEN: Final = read_local(
     "/v1/channel",
     "channel",
-    "Open a WebSocket for submissions, results, signals and updates",
+    "Open a WebSocket for the private protocol of Quorate's own clients",
     bytes,
     permission=ANY_PERMISSION,
     status=101,
