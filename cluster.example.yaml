@@ -65,7 +65,7 @@ workers:
   #start_method: fork              # With `spawn`, each worker is a new interpreter that imports the modules.
   #recycle_after_tasks: 10000      # Replace a worker after this many attempts. Off by default.
   #recycle_above_bytes: 1073741824 # Replace a worker above this resident memory. Off by default.
-  #unresponsive_s: 5               # Replace a shared worker whose GIL or event loop is blocked for this long.
+  #unresponsive_s: 5               # Replace a shared worker that stalls this long. Synchronous handlers finish.
 
 # Use less memory and CPU while idle, at the cost of a slower failover (docs/operations/capacity.md).
 #small_device: false

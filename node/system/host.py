@@ -68,7 +68,10 @@ class WorkersConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     recycle_above_bytes: Bytes | None = None
     """Replace a worker process when its resident memory exceeds this size. By default, there is no limit."""
     unresponsive_s: Annotated[float, Meta(ge=1, le=86_400, description="seconds from 1 to 86,400")] = 5.0
-    """Replace a shared worker in which a handler holds the GIL or blocks the event loop for this long."""
+    """Replace a shared worker in which a handler holds the GIL or blocks the event loop for this long.
+
+    Its synchronous handlers and steps may still run until their timeouts.
+    """
 
 
 class HostResources(msgspec.Struct, frozen=True):
