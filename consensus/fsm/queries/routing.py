@@ -243,14 +243,14 @@ def _cache_key(task: Task) -> tuple[TaskId, bool, int]:
     """Return the key under which the route of a task is cached.
 
     The key has the task ID, whether the task's failure handler has taken the place of its handler, and the number of
-    timeline events if the task is a workflow.
+    timeline events if the task is a workflow or is debounced.
     """
     if task.runtime is None:
         return task.id, False, 0
     # A workflow's version and arguments change when it starts and restarts. Both add a timeline event, so `event_count`
-    # changes too.
-    workflow_event_count = task.event_count if task.runtime.has_journal else 0
-    return task.id, task.runtime.failure_handler.is_active, workflow_event_count
+    # changes too. The same holds for a submission that replaces the arguments of a debounced task.
+    may_change = task.runtime.has_journal or (task.options is not None and task.options.debounce_ms > 0)
+    return task.id, task.runtime.failure_handler.is_active, task.event_count if may_change else 0
 
 
 def _accepts(declaration: Declaration | None, version: str, args: bytes) -> bool:

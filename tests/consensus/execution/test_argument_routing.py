@@ -104,6 +104,15 @@ def test_task_queued_before_the_deploy_follows_the_remaining_old_peers() -> None
         assert claimers(log) == expected, "once no code accepts the task, any peer runs it and reports the error"
 
 
+def test_debounced_task_is_routed_by_its_latest_arguments() -> None:
+    log = cluster(a=original, c=renamed)
+    options = TaskOptions(unique_key="u", debounce_ms=100)
+    for number, args, expected in ((1, {"to": 1}, "a"), (2, {"recipient": 1}, "c")):
+        submit(log, args, number, options=options)
+        log.wait(100)
+        assert claimers(log) == expected
+
+
 def test_task_waits_while_the_only_peer_with_the_new_code_is_offline() -> None:
     log = cluster(a=original, c=with_optional)
     submit(log, {"to": 1, "language": "de"})
