@@ -246,7 +246,7 @@ def _plan_by_unique_key(
     If the task is a duplicate, return the ID of the task that it is merged into, and otherwise None. `request_keys` has
     the unique keys of the request's earlier tasks, and gains that of a new task. The key of `ending` counts as free.
     """
-    existing = _first_with_unique_key(store, request_keys, task, ending)
+    existing = _find_with_unique_key(store, request_keys, task, ending)
     original = _find_original(store, plan, task, existing, ending)
     if original is not None:
         _add_alias(plan, task, original)
@@ -319,7 +319,7 @@ def _first_with_key(
     return store.tasks.records.get(known) or store.history.tombstones.records[known]
 
 
-def _first_with_unique_key(
+def _find_with_unique_key(
     store: Store, request_keys: dict[UniqueKey, TaskId], task: NewTask, ending: TaskId
 ) -> TaskId | None:
     """Return the ID of the latest task, other than `ending`, that already has the unique key of `task`, or None.
@@ -531,7 +531,7 @@ def start_next_runs(store: Store) -> None:
         plan = SubmissionPlan(new={run.id: run}, types_digest=types_digest)
         # A next run is created only if no holder of the unique key can read the signals. A holder may still be running
         # its failure handler, and the new run must wait for that.
-        holder = _first_with_unique_key(store, {}, run, NO_TASK)
+        holder = _find_with_unique_key(store, {}, run, NO_TASK)
         if holder is not None:
             plan.new[run.id] = replace(run, run_after_failure=True)
             plan.after[run.id] = (holder,)

@@ -11,7 +11,7 @@ from tests.mutation.patch import Patcher
 
 def ignore_unique_keys(patch: Patcher) -> None:
     """Create a task even if an unfinished task has the same unique key."""
-    patch.setattr(submit, "_first_with_unique_key", always(None))
+    patch.setattr(submit, "_find_with_unique_key", always(None))
 
 
 def ignore_unique_key_on_manual_retry(patch: Patcher) -> None:
