@@ -702,6 +702,7 @@ class WorkerSupervisor:
                 worker.pid = pid
                 worker.start.step = step
             case ForkServerReady() if isinstance(worker, ProcessWorker):
+                log.info("fork_server_started", pid=worker.pid)
                 self._on_server_ready(worker)
             case ForkUnsafe(obstacle):
                 self._may_fork = False

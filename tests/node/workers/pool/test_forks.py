@@ -82,6 +82,14 @@ async def test_one_process_per_task_needs_one_import_and_runs_the_start_hooks_in
     assert not is_alive(server)
 
 
+async def test_log_names_the_process_of_the_fork_server(serve: Serve, tmp_path: Path) -> None:
+    with capture_logs() as events:
+        async with serve() as harness:
+            await harness.run("t.pid")
+    logged = [event["pid"] for event in events if event["event"] == "fork_server_started"]
+    assert logged == read_pids(tmp_path / "imports")
+
+
 async def test_setting_makes_each_worker_a_new_interpreter(serve: Serve, tmp_path: Path) -> None:
     with capture_logs() as events:
         async with serve(start_method="spawn") as harness:
