@@ -286,6 +286,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             `raise` is a step that always raises an exception, and `nested_raise` calls a child workflow with one.
             `early_step` must be the first action. It runs before the saga, which nevertheless undoes it.
             `lose_response` is a step that takes effect and then raises an exception. It has no compensation.
+            At an even index, it receives a part of the previous step's result.
         throttle: The key of a throttle that lets one workflow run at a time. The action `deadlock` calls a child with
             the same key, and catches the error.
         is_async: Whether the workflow is an `async def` function.

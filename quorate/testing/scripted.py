@@ -140,7 +140,7 @@ def fail_always() -> None:
 
 
 @workflows.step(retry=STEP_RETRY)
-def lose_response(label: str) -> None:
+def lose_response(label: str, _earlier_result: int) -> None:
     _begin_step(label, "step", is_large=False)
     raise SimulatedError("injected by scenario")
 
@@ -166,6 +166,7 @@ class _Performer:
         self._is_async = is_async
         self.execution = self._channel.begin_execution(self._context.task, script)
         self.index = script.start
+        self._last_step_number = 0
         self._note_attempt()
 
     def _note_attempt(self) -> int:
@@ -205,7 +206,7 @@ class _Performer:
             if action == "restart":
                 self._restart()
             if action == "lose_response":
-                lose_response(self.label + UNCOMPENSATED)
+                lose_response(self.label + UNCOMPENSATED, 0 if self.index % 2 else self._last_step_number)
             if undo is not None:
                 self._register_compensation(undo, action)
             if action == "spawn":
@@ -284,6 +285,7 @@ class _Performer:
         # The token is committed no later than a step.
         self._see(self.label + suffix, (result.fence, result.number), self._token.value)
         self.execution.results[self.label + suffix] = self._channel.log.steps[result.number - 1].call
+        self._last_step_number = result.number
         if result.staged:
             self.execution.staged.append(TaskId(result.staged))
 

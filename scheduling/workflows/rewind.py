@@ -181,7 +181,8 @@ def plan_rewind(run: FailedRun) -> Raised:
     first_saga = min(sagas, key=lambda block: block.number, default=None)
     point = run.error_at if first_saga is None else first_saga.entered_at
     in_sagas = {call for block in sagas for call in block.calls}
-    replaced = in_sagas - _find_uncompensated_failures(run, sagas)
+    uncompensated = _find_uncompensated_failures(run, sagas)
+    replaced = in_sagas - uncompensated
     discarded = {call for call in run.calls if call in replaced or _is_reaction(call, run.error_at)}
     later = [call for call in run.calls if call.number > point and call not in discarded]
 
@@ -191,6 +192,11 @@ def plan_rewind(run: FailedRun) -> Raised:
     # Their arguments may then differ from their records, so these calls may run again too.
     needs_new_values = first_saga is not None and first_saga.random_marks != run.random_marks
     at_risk = in_sagas.union(later) if needs_new_values else in_sagas
+    # A call keeps its ID only with the same arguments. In `pay(reserve())`, a new reservation makes a new payment.
+    if needs_new_values:  # Any argument may come from a random value.
+        may_change = {call for call in uncompensated if list_argument_digests(call.record.fingerprint)}
+    else:
+        may_change = _select_receivers(uncompensated, replaced)
 
     return Raised(
         repeated=tuple([call.id for call in run.calls if call not in discarded and _must_repeat(call, run)]),
@@ -198,7 +204,7 @@ def plan_rewind(run: FailedRun) -> Raised:
         unordered=tuple([call.id for call in later]),
         replies=tuple([position for position, answer in run.answers.items() if answer.number > point]),
         reseeded_saga=first_saga.number if first_saga is not None and needs_new_values else 0,
-        point=_summarize(run, sagas, at_risk, replaced),
+        point=_summarize(run, sagas, at_risk, replaced | may_change),
     )
 
 
@@ -212,6 +218,17 @@ def _find_uncompensated_failures(run: FailedRun, sagas: Sequence[SagaBlock]) -> 
     # A call in nested blocks may have a compensation in only one of them.
     paired = {call for block in run.compensated for call in block.paired}
     return {call for call in failures - paired if _must_repeat(call, run)}
+
+
+def _select_receivers(calls: Set[Call], producers: Set[Call]) -> set[Call]:
+    """Return the `calls` that have an argument which one of the `producers` has returned."""
+    produced: set[str] = set()
+    for producer in producers:
+        if producer.outcome is not None and producer.outcome.result:
+            # A call that returns its own argument, such as the order's ID, has not produced that value.
+            own_arguments = list_argument_digests(producer.record.fingerprint)
+            produced |= list_result_digests(producer.outcome.result) - own_arguments
+    return {call for call in calls if produced & list_argument_digests(call.record.fingerprint)}
 
 
 def _is_reaction(call: Call, error_at: int) -> bool:
@@ -250,7 +267,7 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], at_risk: Set[Call], r
     """Name the calls that decide whether a retry is safe, for the preview that an operator sees.
 
     `sagas` are the blocks that the retry runs again. The calls `at_risk` may run again even if they have succeeded.
-    `replaced` has the calls of `sagas` that get new IDs.
+    `replaced` has the calls of `sagas` that get new IDs, or may get them.
 
     A call counts as `completed` if it may have taken effect and no compensation has certainly undone it. `repeats`
     names the completed calls that are `at_risk`, and the `replaced` calls that were not undone, even if they failed.

@@ -92,6 +92,14 @@ LOST_RESPONSE = one_workflow(
     "a saga is retried after its last step, which has no compensation, has taken effect and failed",
     WorkflowParams(actions=("step", "lose_response"), is_saga=True, retries=(WorkflowRetry(),)),
 )
+LOST_RESPONSE_WITH_RESULT = one_workflow(
+    "a saga is retried after its last step, which receives the result of an undone step, has taken effect and failed",
+    WorkflowParams(
+        actions=("step", "step", "lose_response"),
+        is_saga=True,
+        retries=(WorkflowRetry(), WorkflowRetry(1.0, choice="failure")),
+    ),
+)
 FAILED_CHILD_SAGA = one_workflow(
     "a child saga fails after fewer calls than its parent has made",
     # At an even index, the child workflow is a saga too. The error of `fail` would not carry attributes to the parent.

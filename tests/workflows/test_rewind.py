@@ -162,15 +162,38 @@ def test_failed_call_keeps_its_id_across_a_retry_that_does_not_reach_it(services
     assert len(set(services.ids["ship"])) == 1
 
 
-def test_failed_call_is_a_new_call_if_the_saga_gives_it_other_arguments(services: Services) -> None:
+@quorate.step("hold")
+def hold(order: str) -> dict[str, str]:
+    return {"order": order, "reservation": quorate.current().call_id}
+
+
+def _hold_and_ship(services: Services, select_argument: Callable[[dict[str, str]], object]) -> Callable[[], None]:
     def order() -> None:
         with quorate.saga() as undo:
             undo(services.sync["release"])
-            services.sync["reserve"]()
-            services.sync["ship"](quorate.current().uuid().hex)
+            services.sync["ship"](select_argument(hold("o-1")))
 
-    services.fail(order).retry().result()
+    return order
+
+
+@pytest.mark.parametrize(
+    "select_argument",
+    [lambda held: held, lambda held: held["reservation"], lambda _: quorate.current().uuid().hex],
+    ids=["result", "field", "random"],
+)
+def test_failed_call_without_a_compensation_needs_a_choice_if_its_arguments_may_change(
+    services: Services, select_argument: Callable[[dict[str, str]], object]
+) -> None:
+    handle = services.fail(_hold_and_ship(services, select_argument))
+    effect = "continue at `hold`, and repeat `ship`, which may not have been undone"
+    check_needs_choice(services.cluster, handle, effect)
+    handle.retry(from_="failure").result()
     assert len(set(services.ids["ship"])) == 2
+
+
+def test_failed_call_needs_no_choice_for_an_argument_that_an_undone_call_has_only_returned(services: Services) -> None:
+    services.fail(_hold_and_ship(services, lambda held: held["order"])).retry().result()
+    assert len(set(services.ids["ship"])) == 1
 
 
 def test_failed_call_gets_a_new_id_if_a_later_compensation_may_be_its_own(services: Services) -> None:

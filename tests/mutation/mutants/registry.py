@@ -963,6 +963,7 @@ _ALL = (
     ),
     Mutant(retries.overlook_undone_calls_before_saga, checkers=[("retries_repeat_nothing", runs.UNDONE_BEFORE_SAGA)]),
     Mutant(retries.replace_uncompensated_failures, checkers=[("retries_repeat_nothing", runs.LOST_RESPONSE)]),
+    Mutant(retries.overlook_changed_arguments, checkers=[("retries_repeat_nothing", runs.LOST_RESPONSE_WITH_RESULT)]),
     Mutant(retries.inherit_error_position_from_child, checkers=[("retries_repeat_nothing", runs.FAILED_CHILD_SAGA)]),
     Mutant(
         retries.rewind_to_start_of_workflow,

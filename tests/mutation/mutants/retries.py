@@ -14,6 +14,7 @@ from quorate.scheduling.model.journal import Raised
 from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows import replay
+from quorate.scheduling.workflows import rewind as rewind_plan
 from quorate.scheduling.workflows.rewind import FailedRun, plan_rewind
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -58,6 +59,11 @@ def keep_ids_of_discarded_calls(patch: Patcher) -> None:
 def replace_uncompensated_failures(patch: Patcher) -> None:
     """Give a new ID to a failed call in a saga, although no compensation has undone it."""
     _change_plan(patch, lambda _run, raised: replace(raised, repeated=(), discarded=raised.discarded + raised.repeated))
+
+
+def overlook_changed_arguments(patch: Patcher) -> None:
+    """Expect a failed call in a saga to keep its ID, although it receives the result of an undone call."""
+    patch.setattr(rewind_plan, "_select_receivers", always(set()))
 
 
 def keep_results_of_undone_calls(patch: Patcher) -> None:
