@@ -479,7 +479,7 @@ class Body:
         other error is stored with its text, and needs no record.
         """
         assert call.outcome is not None
-        key = str(call.position - 1)  # The text is recorded under the journal position of the call's `Ended` entry.
+        key = str(call.position - 1)  # The position of the call's `Ended` entry. `call.position` is just after it.
         if recorded := self.replay.observations.find("message", key):
             first_wording = msgspec.json.decode(recorded[0].value or b'""', type=str)
             return error.with_message(first_wording)

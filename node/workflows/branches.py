@@ -393,7 +393,7 @@ class Branches:
         # before the stops, because `stop` makes an owner count as cleaning up.
         unspared = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
         for branch in targets:
-            self.stopping = branch
+            self.stopping = branch  # This tells `Branch.cancel` in an awaited branch where the cancellation comes from.
             branch.stop(spares_children=spares_children)
         self.stopping = None
         for branch in unspared:  # This follows the stops, because `cancel_spared` affects only stopped branches.

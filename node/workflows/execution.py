@@ -125,7 +125,7 @@ class Execution:
         """Whether the body has run since the last call of `work`, and so may have changed its own variables."""
         self._steps: dict[Call, StepRun] = {}
         """The steps that the host has been given, until their `StepEnded` event has been handled."""
-        self._watch = VariableWatch()
+        self._variable_watch = VariableWatch()
         """Detects a step that assigns a variable of the body, which is forbidden because a replay skips the step."""
         self._buffer: EffectBuffer | None = None
         """Builds the tasks of the children. It is created on first use in each attempt."""
@@ -164,8 +164,8 @@ class Execution:
         Returns:
             False if nothing was sent, so that the function must be woken after all.
         """
-        # Only the function's thread checks the variables that `_watch` covers, and an unwinding function sends nothing.
-        if self._watch.is_active or self.outcome is not None:
+        # Only the function's thread checks the watched variables, and an unwinding function sends nothing.
+        if self._variable_watch.is_active or self.outcome is not None:
             return False
         self._handle_events()
         action = self.driver.complete_work()
@@ -223,7 +223,7 @@ class Execution:
         """
         # The body may assign its own variables, and no running step must be blamed for that.
         if self._has_body_run:
-            self._watch.accept_changes()
+            self._variable_watch.accept_changes()
         while not (self._is_parked or self._is_evicted):
             if self._close_middleware is None:  # The execution has just been resumed for a new attempt.
                 self._open_attempt()
@@ -268,7 +268,7 @@ class Execution:
     def stop_steps(self) -> Generator[Wait, None, None]:
         """Clean up after the function has ended: cancel the steps that are still running, and wait for them."""
         self._unwinder.close()  # This restores the thread's trace function, if an unwinding has replaced it.
-        self._watch = VariableWatch()  # An empty watch: it no longer matters if a step changes a variable of the body.
+        self._variable_watch = VariableWatch()  # It no longer matters if a step changes a variable of the body.
         self._cancel_steps(list(self._steps))
         while self._steps and not self._is_evicted:
             if not self._inbox:
@@ -298,12 +298,12 @@ class Execution:
         """
         # The variables are checked after the events are taken, so that the check covers every step that has ended.
         events = [self._inbox.popleft() for _ in range(len(self._inbox))]
-        if (change := self._watch.take_change()) is not None:
+        if (change := self._variable_watch.take_change()) is not None:
             self._reject_step(*change)
         for event in events:
             if isinstance(event, StepEnded):
                 del self._steps[event.call]
-                self._watch.discard(event.call)
+                self._variable_watch.discard(event.call)
             elif isinstance(event, StepTimedOut) and (step := self._steps.get(event.call)) and step.timeout:
                 log_failure(step.context, step.timeout.error)
             elif isinstance(event, Answered) and not isinstance(event.response, JournalPage):
@@ -334,7 +334,8 @@ class Execution:
                 self.driver.handle(stage_external(call, self.context))
             case StartSteps(calls):
                 for call in calls:
-                    self._watch.add(call, call.payload.closure)
+                    # A step must not assign the body's variables, because a replay skips the step.
+                    self._variable_watch.add(call, call.payload.closure)
                     step = self._steps[call] = StepRun(call, self.context, self.post)
                     step.follow(self.context)  # The attempt may have been told to stop before this step existed.
                     self.host.start_step(step)

@@ -86,6 +86,7 @@ class JournalClient:
         """Set when the attempt can no longer use the journal."""
         self._lag_ms = 0
         """How far the timestamp of the last write was behind this worker's estimate of the cluster's time."""
+        # The replay must not write the published values again that earlier attempts have committed.
         self._replay.publications.on_committed(self._context.assignment.published_moments or {})
 
     @property

@@ -108,7 +108,7 @@ class HoldQueries:
         if live is not None:
             return None if live.lineage is None else live.lineage.parent
         abandoned = self._store.workflows.abandoned.records.get(task)
-        if abandoned is None or abandoned.call is None:
+        if abandoned is None or abandoned.call is None:  # Without a `call`, no parent waits for the outcome.
             return None
         parent, _withheld_outcome = abandoned.call
         return parent

@@ -98,13 +98,14 @@ def check_capacity(store: Store, namespace: str, size_bytes: int) -> None:
 def add(store: Store, command: AddBlobs) -> None:
     """Register the new blobs among those that a peer has received, and count an upload of every received blob.
 
+    An upload protects its blob from deletion until a command refers to the blob or the upload expires.
     A record's `awaited` field lists the voters until a majority of them has copied the blob.
     """
     sizes: Counter[str] = Counter()
     for blob in set(command.blobs) - store.blobs.records.keys():
         sizes[namespace_of(blob)] += size_of(blob)
     for namespace, size_bytes in sorted(sizes.items()):
-        if size_bytes:
+        if size_bytes:  # A request that adds no bytes is accepted even if the namespace exceeds its quota.
             check_capacity(store, namespace, size_bytes)
     if sizes.total():  # The new blobs of all namespaces together must also fit within the cluster's limit.
         check_capacity(store, namespace="", size_bytes=sizes.total())

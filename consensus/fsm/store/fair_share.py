@@ -202,7 +202,7 @@ class FairScheduler(Generic[C]):
         if len(self.members) > 1:  # A single member competes with nobody, and is not indexed.
             self._index_members()
 
-    def restore_idle(self, name: str, virtual_time: int) -> None:
+    def restore_if_idle(self, name: str, virtual_time: int) -> None:
         """Note the restored virtual time of a namespace or queue, unless it has ready tasks."""
         if name not in self.members:
             self._idle.add((virtual_time, name))

@@ -372,17 +372,17 @@ class ReadyQueue:
         """Complete a restore by giving each namespace and queue its stored virtual time.
 
         Virtual time measures the service that a namespace or queue has received. One scheduler orders the namespaces,
-        and each namespace has another for its queues. `restore_idle` handles those without ready tasks. `restore`
-        handles the others, and the scheduler's clock, which is the lowest virtual time that a newly active one gets.
+        and each namespace has another for its queues.
         """
         self._loading = False
         for (kind, namespace, queue), share in sorted(self._shares.records.items()):
             if kind == "namespace":
-                self._scheduler.restore_idle(namespace, share.virtual_time)
+                self._scheduler.restore_if_idle(namespace, share.virtual_time)
             elif kind == "queue":
-                self._namespace_node(namespace).scheduler.restore_idle(queue, share.virtual_time)
+                self._namespace_node(namespace).scheduler.restore_if_idle(queue, share.virtual_time)
             elif kind == "queue_clock":
                 self._namespace_node(namespace)  # Create its scheduler, so that the loop below restores the clock.
+        # Each scheduler now loads its clock, and the virtual times of its members that have ready tasks.
         self._scheduler.restore()
         for parent in self._namespaces.values():
             parent.scheduler.restore()

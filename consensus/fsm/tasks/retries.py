@@ -42,7 +42,7 @@ def retry(store: Store, command: RetryTask) -> Done:
 
 
 def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
-    """Validate a retry. This changes nothing, and ignores the limits that free up over time."""
+    """Validate a retry without changing the state. `retry` checks the limits, because they free up over time."""
     task = _find_failed(store, command)
     check_owned(store, (task.namespace,))
     namespaces.check_open(store, task.namespace)
@@ -55,7 +55,7 @@ def plan_retry(store: Store, command: RetryTask) -> RetryPlan:
     _check_stopped(store, task, command.choice)
     _check_key_holders(store, task)
     submission = submit.SubmissionPlan(choice=command.choice)
-    # The retry is planned like a submission, so that the same checks of limits and dependencies apply.
+    # The retry is planned like a submission, so that the code of `submit` can check it.
     submission.new[task.id] = NewTask(task.id, task.handler, task.args, task.namespace, after=task.after)
     _resolve_dependencies(store, submission, task, command)
     return RetryPlan(task, submission)

@@ -208,7 +208,7 @@ def _set_next(store: Store, schedule: ScheduleRecord, next_ms: int, last_ms: int
     it, or from now if it is omitted.
     """
     schedule.next_ms = next_ms
-    # A search that starts just before `next_ms` finds that occurrence again.
+    # If the clock jumps, `reset_next_occurrences` clears `next_ms`. The new search must not skip this occurrence.
     search_after_ms = next_ms - 1 if next_ms else last_ms
     # Convert the scheduling time to a log timestamp, which is later by the time that the hosts' clocks were set back.
     timestamp_ms = search_after_ms + store.now.adjustments.setback_ms

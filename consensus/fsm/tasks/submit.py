@@ -134,7 +134,7 @@ def plan_submission(
     the namespace's quota if workflows fill it, because none of them could end otherwise.
     """
     plan = SubmissionPlan(repeated=repeated, is_only_child=is_only_child)
-    if store.shard.records:
+    if store.shard.records:  # An unsharded cluster has no such record, and owns every namespace.
         check_owned(store, [task.namespace for task in tasks])
     _deduplicate(store, plan, tasks, lookup_index, ending)
     _resolve_dependencies(store, plan, found, lookup_index)

@@ -268,7 +268,8 @@ def _run_worker(
         runner.start()  # This runs the start hooks.
         # The runner must be able to tell the threads that handlers start from those that already exist.
         runner.startup_threads = frozenset(threading.enumerate())
-        capture_printed_lines(configure_worker_logging(init.settings.logging))
+        formatter = configure_worker_logging(init.settings.logging)
+        capture_printed_lines(formatter)
     except (HandlerModuleError, ValueError) as error:
         connection.send(WorkerFailed(str(error)), batch=False)
         return

@@ -478,6 +478,6 @@ class WorkflowHost:
             self._hosts.park(task, self)
         # If other turns are queued, the message is left to the writer thread, which sends several outcomes together.
         self._attempts.finish(message, batch=self._hosts.threads.has_queued)
-        # If `close` has run after the execution read `may_cache` but before `park`, it has missed this function.
+        # At shutdown, `WorkflowHosts.close` evicts the parked workflows. If it ran before `park`, it missed this one.
         if self._hosts.is_closed:
             self._hosts.evict(task, self.fence)

@@ -60,14 +60,14 @@ class ClientRequest(NamedTuple):
         The path takes precedence over the query and over `namespace` and `identifier`, which repeat values in the body.
         In place of an ID, a path may have an address, which names a task by its namespace and key.
         """
-        if match := _SUBJECT_PATH.match(self.path):
+        if match := _SUBJECT_PATH.match(self.path):  # It captures either a namespace or an identifier.
             identifier = match["identifier"] or ""
             if (address := parse_address(unquote(identifier))) is not None:
                 return address.namespace, ""
             return match["namespace"] or "", identifier
         if namespace := self.namespace or self.query.get("namespace", ""):
             return namespace, ""
-        return "", self.identifier or self.query.get("parent", "")
+        return "", self.identifier or self.query.get("parent", "")  # Children are listed in their parent's shard.
 
     @property
     def target(self) -> str:

@@ -170,7 +170,7 @@ class Relay:
         table = self.find_table(runner)
         if table is self._table:
             table.insert(row, transaction.execute)
-            commit = Commit(row, self._find_thread().wake, is_in_memory=False)
+            commit = Commit(row, self._ensure_thread().wake, is_in_memory=False)
         else:
             commit = Commit(row, lambda _: _deliver_in_memory(table, runner, row), is_in_memory=True)
         self._commits[row.id] = commit  # `find_uncommitted` returns the row until the transaction ends.
@@ -185,9 +185,9 @@ class Relay:
         """
         if os.getpid() in self._threads or is_test_mode_active():
             return
-        if self.find_table(self.find_runner()) is self._table:
-            # The table is the application's own, so its rows need the thread, which this call starts.
-            self._find_thread()
+        uses_application_table = self.find_table(self.find_runner()) is self._table
+        if uses_application_table:
+            self._ensure_thread()
 
     def stop(self) -> None:
         """Wait briefly for the delivery of what this process has committed, and end the thread."""
@@ -198,14 +198,14 @@ class Relay:
         """Deliver the due rows as soon as possible."""
         table = self.find_table(runner)
         if table is self._table:  # The relay's thread delivers the rows of the application's table.
-            self._find_thread().wake()
+            self._ensure_thread().wake()
             return
         # A private in-memory table has no thread, so the caller runs rounds until one delivers nothing.
         while (finished := run_round(table, runner)) is not None:
             if not finished.tasks:
                 break
 
-    def _find_thread(self) -> "_RelayThread":
+    def _ensure_thread(self) -> "_RelayThread":
         """Return the thread of this process, and start it if there is none."""
         if (thread := self._threads.get(os.getpid())) is None:
             created = _RelayThread(self._table, self.find_runner)

@@ -135,7 +135,7 @@ class _Expired(BaseException):
     """Unwinds a coroutine to the `timeout` block whose deadline has passed."""
 
 
-class _Interrupted(BaseException):
+class _ApplicationTimeout(BaseException):
     """Carries a `TimeoutError` from the application's signal handler or `gevent.Timeout` to the caller.
 
     The client would otherwise mistake it for a peer that did not respond, and try again.
@@ -290,7 +290,8 @@ class BlockingBackend(Backend):
                         error = raised
                     elif isinstance(raised, StopIteration):
                         return cast(T, raised.value)
-                    elif isinstance(raised, _Interrupted):  # It wraps the application's own `TimeoutError`.
+                    elif isinstance(raised, _ApplicationTimeout):
+                        # The error was wrapped so that the client would not retry it as the timeout of a peer.
                         raise raised.args[0] from None
                     else:
                         raise
@@ -369,7 +370,7 @@ class BlockingBackend(Backend):
             await _block(partial(wakeup.acquire, timeout=timeout_s))
         except TimeoutError as error:  # `acquire` never raises this itself, so it comes from the application.
             # Wrap the error, or the client would mistake it for a peer that did not respond, and try again.
-            raise _Interrupted(error) from None
+            raise _ApplicationTimeout(error) from None
 
     async def open(self, endpoint: str, request: ClientRequest) -> ResponseStream:
         """Send a request once a slot of its shard is free, and return the response with its body unread."""
@@ -481,7 +482,7 @@ class BlockingBackend(Backend):
             # The application, for example a signal handler, can raise this error too, and then no retry must follow.
             # Its error has no `errno`, unlike the operating system's, and precedes the deadline, unlike the socket's.
             if error.errno is None and self.now() < exchange.deadline - TIMER_TOLERANCE_S:
-                raise _Interrupted(error) from None
+                raise _ApplicationTimeout(error) from None
             raise
         finally:
             task.exchange = None
