@@ -1151,7 +1151,10 @@ class Body:
 
 
 def describe_runtime_error(exception: Exception) -> Suspend:
-    """Hold a workflow after an error in Quorate's own code, because another peer or release may still continue it."""
+    """Return the outcome that stalls a workflow after an error in Quorate's own code.
+
+    Another peer or release may still continue the workflow, so the cluster treats the error like a divergence.
+    """
     error = to_task_error(exception)
     return stall("diverged", f"the workflow runtime cannot continue the journal: {error.type}: {error.message}")
 

@@ -59,7 +59,8 @@ class StagingIndex:
         """The number of staged tasks with each throttle. These throttles already count towards `THROTTLES_MAX`."""
 
     def adjust_attempt(self, record: StagingRecord, change: int) -> None:
-        if record.state != "open":
+        """Add an ended attempt to `due` if `change` is 1, or remove it if `change` is -1."""
+        if record.state != "open":  # Staged tasks are created or discarded only after their attempt has ended.
             self.due.adjust((record.fence, record.parent), change)
 
     def adjust_task(self, staged: StagedTask, change: int) -> None:

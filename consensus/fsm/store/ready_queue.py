@@ -294,7 +294,7 @@ class ReadyQueue:
         """
         handler_names = dict.fromkeys(handlers)
         weight_of = self._weight_of
-        fence = self._last_fence()
+        fence = self._last_fence()  # Every start changes it, so it seeds the choice of which kind of task goes first.
 
         def merge_queues(namespace: NamespaceNode) -> Iterator[int]:
             """Merge the sort keys of a namespace's selected queues, in the order of fair sharing."""

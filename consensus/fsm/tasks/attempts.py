@@ -141,7 +141,7 @@ def make_ready(store: Store, command: MakeReady) -> None:
 def _end_hold(store: Store, task: Task, command: MakeReady) -> None:
     """End the hold of one task, and queue it with the start time that the command gives, if any."""
     store.tasks.touch(task.id)
-    store.leave(task)
+    store.leave(task)  # Remove the task from the indexes of its current state.
     task.peer_failures = 0  # A quarantined task would otherwise be held again after a single further crash.
     if task.reason == transitions.NEEDS_INTERVENTION:
         # The task was held instead of failed, so it needs new retries and a new total timeout.

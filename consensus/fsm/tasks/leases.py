@@ -251,6 +251,7 @@ def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> Peer
     served = frozenset(info.handlers)
     for declared in info.declared:
         handler = store.handlers.records.get(declared.name)
+        # Only a peer that serves a handler may change its declaration.
         if handler is not None and declared.name in served and handler.declared != declared:
             _replace_declaration(store, handler, peer, declared)
     return replace(info, declared=(), schedules=info.schedules if store.shard.records else ())

@@ -316,10 +316,10 @@ class WorkerSupervisor:
 
     def can_add_shared(self, suitable: int) -> bool:
         """Return whether another shared worker can be started for an attempt that could run in `suitable` workers."""
-        return not self._start_problem and suitable < self._max_shared and self._spare_shared > 0
+        return not self._start_problem and suitable < self._max_shared and self._free_shared_capacity > 0
 
     @property
-    def _spare_shared(self) -> int:
+    def _free_shared_capacity(self) -> int:
         """How many more shared workers may serve, including those that only keep namespaces apart."""
         limit = self._max_shared + (NAMESPACE_WORKERS if self._load_local is None else 0)
         return limit - len(self.serving(isolated=False))
@@ -335,7 +335,9 @@ class WorkerSupervisor:
 
     def request_shared(self, count: int) -> None:
         """Start workers for `count` namespaces that no serving worker suits."""
-        for _ in range(min(count, self._spare_shared) - self._count_starting(isolated=False)):
+        wanted = min(count, self._free_shared_capacity)
+        # The workers that are still starting will meet a part of the demand, and use a part of the capacity.
+        for _ in range(wanted - self._count_starting(isolated=False)):
             self._start_worker(isolated=False)
 
     def request_isolated(self, count: int) -> None:
@@ -384,8 +386,8 @@ class WorkerSupervisor:
         """
         workers = self._list_load_sharing()
         excess_jobs = waiting_for_core + sum([max(0, len(worker.jobs) - 1) for worker in workers])
-        # `_max_shared` limits the workers that share this load, and `_spare_shared` those of all namespaces together.
-        room = min(self._max_shared - len(workers), self._spare_shared)
+        # `_max_shared` limits the workers that share this load, and `_free_shared_capacity` those of all namespaces.
+        room = min(self._max_shared - len(workers), self._free_shared_capacity)
         # The number of workers at most doubles at a time.
         wanted = min(excess_jobs, len(workers), room) - self._count_starting(isolated=False)
         if wanted <= 0 or not all(worker.cpu.is_saturated for worker in workers):
