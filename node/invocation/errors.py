@@ -202,6 +202,7 @@ def skip_own_frames(trace: TracebackType | None, *own_files: str) -> TracebackTy
 
 def _traceback(exception: BaseException) -> str:
     """Format an exception and its causes. Long messages and deep stacks are shortened before any cause is dropped."""
+    text = ""
     for max_frames, max_chars in DETAIL_LEVELS:  # Each level has less detail than the previous one.
         try:
             parts = traceback.format_exception(exception, limit=-max_frames)  # Keep the innermost frames.
