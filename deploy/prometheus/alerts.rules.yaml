@@ -154,6 +154,13 @@ groups:
         annotations:
           summary: "The code of {{ $value }} workflows no longer matches their journals"
           runbook: quorate docs operations/stalled-tasks#a-workflow-has-diverged
+      - alert: QuorateTasksNeedIntervention
+        expr: max by (cluster, reason) (max_over_time(quorate_stalled_tasks{reason!="diverged"}[2m])) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} tasks are stalled with the reason {{ $labels.reason }}"
+          runbook: quorate docs operations/stalled-tasks
       - alert: QuorateSchedulesBlocked
         expr: max by (cluster) (max_over_time(quorate_blocked_schedules[2m])) > 0
         for: 5m

@@ -45,6 +45,22 @@ tests:
               runbook: quorate docs operations/stalled-tasks#a-workflow-has-diverged
       - {eval_time: 18m, alertname: QuorateWorkflowsDiverged}
 
+  - name: the compensations of two workflows have failed, and a third workflow has diverged
+    interval: 1m
+    input_series:
+      - {series: 'quorate_stalled_tasks{cluster="shop", instance="a", reason="needs_intervention"}', values: 0x4 2x9 0x9}
+      - {series: 'quorate_stalled_tasks{cluster="shop", instance="a", reason="diverged"}', values: 1x24}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: QuorateTasksNeedIntervention}
+      - eval_time: 11m
+        alertname: QuorateTasksNeedIntervention
+        exp_alerts:
+          - exp_labels: {cluster: shop, reason: needs_intervention, severity: ticket}
+            exp_annotations:
+              summary: 2 tasks are stalled with the reason needs_intervention
+              runbook: quorate docs operations/stalled-tasks
+      - {eval_time: 18m, alertname: QuorateTasksNeedIntervention}
+
   - name: held runs block two schedules for 10 minutes
     interval: 1m
     input_series:

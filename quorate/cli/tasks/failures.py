@@ -21,11 +21,12 @@ def failures(connection: CliConnection, namespace: str | None, limit: int) -> No
     A workflow counts once, with its failed call as the cause. To list or retry the tasks of a group, pass the last
     column to `quorate task list` or `quorate task bulk retry` as --failure-group.
 
-    A workflow whose compensation has failed is held and not failed, so `quorate status` reports it instead.
+    A workflow whose compensation has failed is held and not failed, so it is only mentioned in a warning.
 
     In a sharded cluster, the command covers one shard. Select it with --namespace or --shard.
     """
-    summary = connection.client().diagnostics.open_failures(namespace=namespace, limit=limit)
+    client = connection.client()
+    summary = client.diagnostics.open_failures(namespace=namespace, limit=limit)
     if connection.output.is_json:
         connection.output.document(summary)
     elif summary.groups:
@@ -37,6 +38,9 @@ def failures(connection: CliConnection, namespace: str | None, limit: int) -> No
         warn(f"Only the largest {len(summary.groups):,} of {summary.total_groups:,} groups are shown. Raise --limit.")
     if summary.truncated:
         warn(f"Only the latest {summary.total:,} failures were counted. There may be more.")
+    filters: dict[str, Any] = {"namespace": namespace, "state": "held", "reason": "needs_intervention"}
+    if any(client.tasks(**filters)):
+        warn("Some tasks are held after an error, and need intervention. Run `quorate task list --state held`.")
 
 
 def _to_row(group: dict[str, Any]) -> dict[str, Any]:

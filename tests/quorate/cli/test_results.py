@@ -9,6 +9,7 @@ import pytest
 import quorate
 from quorate.cli import main
 from tests.live.processes import LiveCluster
+from tests.polling import eventually
 
 
 @quorate.task("app.identity")
@@ -21,10 +22,18 @@ def divide(by: int) -> float:
     return 1 / by
 
 
+@quorate.workflow("app.fail_to_compensate")
+def fail_to_compensate() -> None:
+    with quorate.saga() as undo:
+        undo(divide, 0)
+        divide(0)
+
+
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     cluster = LiveCluster(tmp_path_factory.mktemp("peer"), "a")
-    with quorate.Peer(cluster.file, "a", [identity, divide]) as peer, quorate.Client(peer.url) as client:
+    handlers: list[Any] = [identity, divide, fail_to_compensate]
+    with quorate.Peer(cluster.file, "a", handlers) as peer, quorate.Client(peer.url) as client:
         client.run(identity, 1)
         yield peer.url
 
@@ -74,6 +83,17 @@ def test_task_wait_prints_the_result_and_task_show_omits_defaults(capsys: pytest
     fields = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
     assert fields.items() >= {"id": task, "state": "succeeded", "priority": "3", "result": "false"}.items()
     assert not fields.keys() & {"phase", "at_deadline", "total_timeout", "on_dependency_failure", "partition"}
+
+
+def test_failures_warns_about_a_workflow_whose_compensation_has_failed(
+    url: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with quorate.Client(url) as client:
+        handle = client.submit(fail_to_compensate.options(namespace="sagas"))
+        eventually(lambda: handle.info().state == "held", 60, "the hold")
+    for namespace, is_warned in (("sagas", True), ("default", False)):
+        assert main(["task", "failures", "--namespace", namespace]) == 0
+        assert ("task list --state held" in capsys.readouterr().err) is is_warned
 
 
 def test_failures_prints_groups_that_a_list_can_select(capsys: pytest.CaptureFixture[str]) -> None:
