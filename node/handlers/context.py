@@ -877,6 +877,7 @@ def current() -> Context:
     context = _CURRENT.get(None)
     if context is None:
         raise NoContextError(
-            "quorate.current() was called outside a handler; if the handler started this thread, pass the context to it"
+            "quorate.current() was called outside a handler; if you called a task directly, use "
+            "`f.submit(...).result()`, and if a handler started this thread, pass the context to it"
         )
     return context

@@ -145,6 +145,14 @@ def test_lookup(client: quorate.Client) -> None:
         client.task(task[:-6] + "000000").info()
 
 
+@row("`result.state`, `result.ready()`")
+def test_handle_reports_the_state(client: quorate.Client) -> None:
+    handle = app.add.options(held=True).submit(1, 2)
+    assert (handle.info().state, handle.done()) == ("held", False)
+    handle.cancel()
+    assert (handle.info().state, handle.done()) == ("cancelled", True)
+
+
 @row("`result.revoke(terminate=True)`")
 def test_cancel_interrupts_the_handler(client: quorate.Client, marks: Path) -> None:
     handle = app.spin.submit("cancel")
