@@ -690,19 +690,31 @@ class Body:
         # `CancelledError` here instead of starting new work. A compensation is still allowed.
         if self.loop is not None and not compensates:
             self.loop.branches.raise_if_stop_due()
+        sagas = SAGAS.get()
+        uncompensated_in = (
+            [saga.block.number for saga in sagas if not saga.block.unpaired_compensations] if sagas else []
+        )
         try:
-            call = self.replay.calls.request(kind, name, arguments, line, compensates=compensates)
+            call = self.replay.calls.request(
+                kind, name, arguments, line, compensates=compensates, uncompensated_in=uncompensated_in
+            )
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
         # `origin` identifies the requesting branch. If that branch may be reacting to the cancellation of a step, for
         # example with a rollback, the call does not start until the step has stopped.
         call.origin = None if self.branch is None else self.branch.origin
-        for saga in SAGAS.get():
+        if sagas:
+            call.moment = self.replay.moment
+        if sagas and kind == "task":
+            find_handler = self.execution.context.find_handler
+            handler = find_handler(name, "") if find_handler else None
+            call.may_be_workflow = handler is None or handler.is_workflow
+        for saga in sagas:
             saga.block.add(call)  # A retry that runs the saga again discards these calls.
         if kind == "detached":  # Neither a saga nor a branch cancels a detached task.
             return call
         if not compensates:  # A saga that fails cancels the calls in `started`, but must not cancel a compensation.
-            for saga in SAGAS.get():
+            for saga in sagas:
                 saga.started.append(call)
         if self.branch is not None:
             self.branch.add(call)  # If the call is part of the branch's cleanup, an ending must not cancel it.

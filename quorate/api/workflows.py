@@ -111,6 +111,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         unordered: The other calls after the retry's point. The code may make them in another order, or not at all.
         replies: The `number` of each update that was answered after that point.
         reseeded_saga: The number of the saga from whose start the retry has new random values, or 0.
+        uncompensated: The `repeated` calls at the end of a saga, each with its saga's number. Arguments may change.
         error_type: The type of the error with which the function ended, or "" after a cancellation.
         seed: The bytes that determine the IDs of the calls and the random values.
         limits: The journal's limits in entries and bytes when it started.
@@ -158,6 +159,7 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     unordered: tuple[str, ...] = ()
     replies: tuple[int, ...] = ()
     reseeded_saga: int = 0
+    uncompensated: tuple[tuple[str, int], ...] = ()
     error_type: str = ""
     seed: bytes | None = None
     limits: tuple[int, int] | None = None

@@ -235,6 +235,8 @@ class Raised(_Event, frozen=True, tag="raised"):
     """The type of the error, or "" after a cancellation. An attempt that fails with another was interrupted."""
     failed_calls: FailedCalls = ()
     """The calls that led to the error, including those that child workflows have made."""
+    uncompensated: tuple[tuple[TaskId, Count], ...] = ()
+    """The `repeated` calls at the end of a saga, each with the saga's number. Their arguments may change in a retry."""
 
 
 class Retried(_Event, frozen=True, tag="retried"):

@@ -68,6 +68,10 @@ class Call(Trigger):
     """The branch that has requested the call, in an async function."""
     handles_error: bool = False
     """Whether the code has made the call while it handled an exception, as in an `except` or `finally` block."""
+    moment: tuple[int, int] | None = None
+    """For a call in a saga, the `Replay.moment` of its request."""
+    may_be_workflow: bool = False
+    """For a child in a saga, whether its handler is a workflow or is unknown to this worker."""
 
     @property
     def id(self) -> TaskId:

@@ -4,6 +4,7 @@ Invariants:
 - The state covers every loaded entry, whether or not the code has seen it. The code must therefore learn of an outcome
   only through `RequestedCalls`.
 - A request matches the oldest unmatched record with its kind, name and arguments, whatever the position of that record.
+  Without one, it may match a failed call at the end of its saga (`take_uncompensated`).
 - Each record is matched at most once.
 """
 
@@ -44,6 +45,8 @@ class RecordedCalls:
         """The calls that have a `CallCancelled` entry. A retry removes those that it repeats."""
         self._unordered: set[TaskId] = set()
         """The calls after the retry point that were not discarded. The code may request them later, or never."""
+        self._uncompensated: dict[TaskId, int] = {}
+        """The items of `Raised.uncompensated` whose next round is not recorded yet."""
 
     # --- Loading ---
 
@@ -52,9 +55,12 @@ class RecordedCalls:
 
         `is_requested` means that the running code has already requested the call, and is reading its own record back.
         Any other record waits for a matching request. If a call has several rounds, its first record is the one that
-        waits.
+        waits, unless a retry has allowed other arguments.
         """
         self._last_rounds[record.call] = record.round
+        if record.call in self._uncompensated:
+            del self._uncompensated[record.call]
+            self._unmatched[record.kind, record.name].pop(record.call, None)
         if not is_requested:
             self._unmatched[record.kind, record.name].setdefault(record.call, record)
             self._indexes.pop((record.kind, record.name), None)  # It lacks this record, and is rebuilt on demand.
@@ -90,6 +96,7 @@ class RecordedCalls:
         """
         self.discarded.update(raised.discarded)
         self._unordered.update(raised.unordered)
+        self._uncompensated.update(raised.uncompensated)
         # The children that have no outcome are repeated too, even if `raised` does not list them. A child that was
         # still running at the failure may have succeeded since, and then it keeps its result.
         repeated = self.unfinished_children.union(raised.repeated) - self.succeeded - self.discarded
@@ -145,6 +152,16 @@ class RecordedCalls:
             # The operator's acceptance ends with the next recorded call, but later replays must still match this one.
             self._observations.record(Observed("difference", record.call, arguments.fingerprint.encode()))
         return record
+
+    def take_uncompensated(
+        self, kind: CallKind, name: str, arguments: CallArguments, sagas: Collection[int]
+    ) -> Called | None:
+        """Remove the oldest failed call of this name that ended one of `sagas`, and return it with new arguments."""
+        unmatched = self._unmatched[kind, name]
+        oldest = next((call for call in unmatched if self._uncompensated.get(call) in sagas), None)
+        if oldest is None:
+            return None
+        return replace(unmatched.pop(oldest), arguments=arguments.preview, fingerprint=arguments.fingerprint)
 
     def take_timer(self, call: TaskId) -> Called | None:
         """Remove and return the record of a requested timer, or return None if the timer is new.

@@ -67,14 +67,24 @@ class RequestedCalls:
     # --- What the code does ---
 
     def request(
-        self, kind: CallKind, name: str, arguments: CallArguments, line: str = "", *, compensates: bool = False
+        self,
+        kind: CallKind,
+        name: str,
+        arguments: CallArguments,
+        line: str = "",
+        *,
+        compensates: bool = False,
+        uncompensated_in: Collection[int] = (),
     ) -> Call:
         """Return the recorded call with this name and these arguments, or queue a new one.
 
         `line` is the place in the current code. It replaces the recorded one, which a deploy may have moved.
+        `uncompensated_in` has the numbers of the open sagas that have registered no compensation for this call.
         """
         line = line[-TEXT_MAX:]
         record = self._recorded.take_match(kind, name, arguments)
+        if record is None and uncompensated_in and not compensates:
+            record = self._recorded.take_uncompensated(kind, name, arguments, uncompensated_in)
         if record is not None:
             return self._add(Call(replace(record, line=line)))
         reserved = self._recorded.list_unmatched(kind, name)  # A later request may match these, and needs their IDs.

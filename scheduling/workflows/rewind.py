@@ -12,10 +12,10 @@ has compensated since then, or else the error itself.
 | Any other call without a result, unless the code had acted on that before the error | It is *repeated* with its ID. |
 | The rest | It keeps its outcome. |
 
-Invariant: the result depends only on what the code does, so every replay agrees on it.
+Invariant: the result is recorded once in the journal, so every replay of a retry follows the same plan.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -83,6 +83,11 @@ class SagaBlock:
             return []
         unpaired = calls[len(self.paired) :]
         return [] if any(call.id in may_have_effect for call in unpaired) else unpaired
+
+    def is_after_paired(self, call: Call) -> bool:
+        """Return whether a call has waited for all calls that have a compensation, in the code or as a dependency."""
+        others = [each for each in self.paired if each.id not in call.dependencies]
+        return all(each.observed_at is not None and each.observed_at < call.number for each in others)
 
     def list_unexplained_arguments(self, may_have_effect: Set[TaskId]) -> set[str]:
         """Return the digests of the compensations' arguments that may be meant for a call outside the block.
@@ -192,11 +197,12 @@ def plan_rewind(run: FailedRun) -> Raised:
     # Their arguments may then differ from their records, so these calls may run again too.
     needs_new_values = first_saga is not None and first_saga.random_marks != run.random_marks
     at_risk = in_sagas.union(later) if needs_new_values else in_sagas
-    # A call keeps its ID only with the same arguments. In `pay(reserve())`, a new reservation makes a new payment.
-    if needs_new_values:  # Any argument may come from a random value.
-        may_change = {call for call in uncompensated if list_argument_digests(call.record.fingerprint)}
-    else:
-        may_change = _select_receivers(uncompensated, replaced)
+    # A random argument may itself be the idempotency key, so the old ID would not prevent a repetition.
+    recognizable = {} if needs_new_values else _select_recognizable(uncompensated, sagas)
+    # The other calls keep their IDs only with the same arguments. Without new random values, nothing can change before
+    # the first call after the retry point has ended.
+    last_unchanged = point if needs_new_values else point + 1
+    may_change = _select_changeable(uncompensated - recognizable.keys(), run, last_unchanged)
 
     return Raised(
         repeated=tuple([call.id for call in run.calls if call not in discarded and _must_repeat(call, run)]),
@@ -205,6 +211,7 @@ def plan_rewind(run: FailedRun) -> Raised:
         replies=tuple([position for position, answer in run.answers.items() if answer.number > point]),
         reseeded_saga=first_saga.number if first_saga is not None and needs_new_values else 0,
         point=_summarize(run, sagas, at_risk, replaced | may_change),
+        uncompensated=tuple([(call.id, saga) for call, saga in recognizable.items() if call not in discarded]),
     )
 
 
@@ -220,15 +227,36 @@ def _find_uncompensated_failures(run: FailedRun, sagas: Sequence[SagaBlock]) -> 
     return {call for call in failures - paired if _must_repeat(call, run)}
 
 
-def _select_receivers(calls: Set[Call], producers: Set[Call]) -> set[Call]:
-    """Return the `calls` that have an argument which one of the `producers` has returned."""
-    produced: set[str] = set()
-    for producer in producers:
-        if producer.outcome is not None and producer.outcome.result:
-            # A call that returns its own argument, such as the order's ID, has not produced that value.
-            own_arguments = list_argument_digests(producer.record.fingerprint)
-            produced |= list_result_digests(producer.outcome.result) - own_arguments
-    return {call for call in calls if produced & list_argument_digests(call.record.fingerprint)}
+def _select_recognizable(uncompensated: Set[Call], sagas: Sequence[SagaBlock]) -> dict[Call, int]:
+    """Return the `uncompensated` calls that keep their IDs with any arguments, each with the number of its saga.
+
+    In `pay(reserve())`, a retry passes a new reservation, so it must recognize the payment by its name. Several calls
+    of one name are told apart by their order. That order may depend on timing if the code has waited between them, or
+    if another branch was still reserving, and one payment could then take the ID of another. A child workflow is left
+    out too, because other arguments change its own calls.
+    """
+    by_name: defaultdict[str, dict[Call, SagaBlock]] = defaultdict(dict)
+    paired = {call for block in sagas for call in block.paired}
+    for block in sagas:
+        for call in block.calls:
+            if call.record.can_take_effect and call not in paired:
+                by_name[call.record.name].setdefault(call, block)
+    recognizable: dict[Call, int] = {}
+    for calls in by_name.values():
+        first = next(iter(calls))
+        has_fixed_order = calls[first].is_after_paired(first) and all(call.moment == first.moment for call in calls)
+        if has_fixed_order and all(call in uncompensated and not call.may_be_workflow for call in calls):
+            recognizable |= {call: block.number for call, block in calls.items()}
+    return recognizable
+
+
+def _select_changeable(calls: Set[Call], run: FailedRun, last_unchanged: int) -> set[Call]:
+    """Return the `calls` with an argument that no call up to the request count `last_unchanged` has received."""
+    if not calls:
+        return set()
+    earlier = [call for call in run.calls if call.number <= last_unchanged]
+    unchanged = {digest for call in earlier for digest in list_argument_digests(call.record.fingerprint)}
+    return {call for call in calls if list_argument_digests(call.record.fingerprint) - unchanged}
 
 
 def _is_reaction(call: Call, error_at: int) -> bool:

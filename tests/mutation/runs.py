@@ -95,9 +95,7 @@ LOST_RESPONSE = one_workflow(
 LOST_RESPONSE_WITH_RESULT = one_workflow(
     "a saga is retried after its last step, which receives the result of an undone step, has taken effect and failed",
     WorkflowParams(
-        actions=("step", "step", "lose_response"),
-        is_saga=True,
-        retries=(WorkflowRetry(), WorkflowRetry(1.0, choice="failure")),
+        actions=("step", "step", "lose_response"), is_saga=True, retries=(WorkflowRetry(), WorkflowRetry(1.0))
     ),
 )
 FAILED_CHILD_SAGA = one_workflow(

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections import defaultdict
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -164,36 +165,134 @@ def test_failed_call_keeps_its_id_across_a_retry_that_does_not_reach_it(services
 
 @quorate.step("hold")
 def hold(order: str) -> dict[str, str]:
-    return {"order": order, "reservation": quorate.current().call_id}
+    return {"order": order, "shop": "north", "id": quorate.current().call_id}
 
 
-def _hold_and_ship(services: Services, select_argument: Callable[[dict[str, str]], object]) -> Callable[[], None]:
+CHANGING_ARGUMENTS: dict[str, Callable[[dict[str, str]], object]] = {
+    "result": lambda held: held,
+    "request": lambda held: {"references": [f"reservation {held['id']}"]},
+    "large": lambda held: held["id"] * 4_000,
+    "time": lambda _: quorate.current().now().isoformat(),
+}
+
+
+@pytest.mark.parametrize("argument", CHANGING_ARGUMENTS)
+def test_failed_call_without_a_compensation_keeps_its_id_with_new_arguments(services: Services, argument: str) -> None:
+    def order() -> object:
+        with quorate.saga() as undo:
+            undo(services.sync["release"])
+            detail = CHANGING_ARGUMENTS[argument](hold("o-1"))
+            services.sync["ship"](detail)
+        quorate.sleep(HOUR)
+        return detail
+
+    handle = services.start(order)
+    handle.exception()
+    detail = services.await_failure(handle.retry()).retry().result()
+    assert services.ledger == ["release", "release", f"ship {detail}"]
+    assert len(set(services.ids["ship"])) == 1
+
+
+def test_failed_task_keeps_its_id_with_a_new_dependency(cluster: Cluster) -> None:
+    services = Services(cluster, "task")
+
     def order() -> None:
         with quorate.saga() as undo:
             undo(services.sync["release"])
-            services.sync["ship"](select_argument(hold("o-1")))
+            services.sync["ship"](services.sync["reserve"].submit())
 
-    return order
+    services.fail(order).retry().result()
+    assert services.ledger == ["reserve", "release", "reserve", "ship"]
+    assert len(set(services.ids["ship"])) == 1
 
 
-@pytest.mark.parametrize(
-    "select_argument",
-    [lambda held: held, lambda held: held["reservation"], lambda _: quorate.current().uuid().hex],
-    ids=["result", "field", "random"],
-)
-def test_failed_call_without_a_compensation_needs_a_choice_if_its_arguments_may_change(
-    services: Services, select_argument: Callable[[dict[str, str]], object]
-) -> None:
-    handle = services.fail(_hold_and_ship(services, select_argument))
-    effect = "continue at `hold`, and repeat `ship`, which may not have been undone"
-    check_needs_choice(services.cluster, handle, effect)
+def test_each_failed_call_keeps_its_own_id_among_calls_of_one_name(cluster: Cluster) -> None:
+    services = Services(cluster, "step")
+    ids = defaultdict[str, set[str]](set)
+
+    @quorate.step("book")
+    async def book(action: str, _reservation: str = "") -> str:
+        ids[action].add(quorate.current().call_id)
+        if action.startswith("ship") and services.down:
+            raise quorate.Fail(action)
+        return quorate.current().call_id
+
+    async def order() -> None:
+        async with quorate.saga() as undo:
+            undo(book, "release")
+            reservation = await book("reserve")
+            await asyncio.gather(*[book(f"ship {item}", reservation) for item in range(5)])
+
+    services.fail(order).retry().result()
+    assert [action for action, found in ids.items() if len(found) > 1] == ["reserve"]
+    assert len(set().union(*ids.values())) == sum(map(len, ids.values()))
+
+
+@pytest.mark.parametrize("pay_s", [5, 0], ids=["both have paid", "one is still reserving"])
+def test_failed_calls_whose_order_depends_on_timing_never_swap_their_ids(cluster: Cluster, pay_s: int) -> None:
+    services = Services(cluster, "step")
+    ids = defaultdict[int, set[str]](set)
+
+    @quorate.step("reserve")
+    async def reserve(item: int) -> str:
+        await asyncio.sleep(item if services.down else 3 - item)  # The branches swap their order in the retry.
+        return quorate.current().call_id
+
+    @quorate.step("pay")
+    async def pay(item: int, _reservation: str) -> None:
+        ids[item].add(quorate.current().call_id)
+        await asyncio.sleep(pay_s)
+        if services.down:
+            raise quorate.Fail("down")
+
+    async def buy(undo: Any, item: int) -> None:
+        undo(services.aio["release"], item)
+        await pay(item, await reserve(item))
+
+    async def order() -> None:
+        async with quorate.saga() as undo:
+            await asyncio.gather(buy(undo, 1), buy(undo, 2))
+
+    handle = services.fail(order)
+    check_needs_choice(cluster, handle, "continue at `reserve`, and repeat `pay`, which may not have been undone")
+    handle.retry(from_="failure").result()
+    assert ids[1].isdisjoint(ids[2])
+
+
+def test_failed_call_with_a_random_argument_needs_a_choice(cluster: Cluster, services: Services) -> None:
+    def order() -> None:
+        with quorate.saga() as undo:
+            key = quorate.current().uuid().hex
+            undo(services.sync["release"])
+            services.sync["reserve"](key)
+            services.sync["ship"](key)
+
+    handle = services.fail(order)
+    check_needs_choice(cluster, handle, "continue at `reserve`, and repeat `ship`, which may not have been undone")
     handle.retry(from_="failure").result()
     assert len(set(services.ids["ship"])) == 2
 
 
-def test_failed_call_needs_no_choice_for_an_argument_that_an_undone_call_has_only_returned(services: Services) -> None:
-    services.fail(_hold_and_ship(services, lambda held: held["order"])).retry().result()
-    assert len(set(services.ids["ship"])) == 1
+@pytest.mark.parametrize(
+    ("field", "choice", "id_count"), [("order", None, 1), ("id", "failure", 2), ("shop", "failure", 1)]
+)
+def test_failed_child_workflow_without_a_compensation_needs_a_choice_if_its_arguments_may_change(
+    cluster: Cluster, services: Services, field: str, choice: Any, id_count: int
+) -> None:
+    @quorate.workflow("child")
+    def child(detail: str) -> None:
+        services.sync["ship"](detail)
+
+    def order() -> None:
+        with quorate.saga() as undo:
+            undo(services.sync["release"])
+            child(hold("o-1")[field])
+
+    cluster.register(child)
+    handle = services.fail(order)
+    assert read_advice(handle)[1] == choice
+    handle.retry(from_=choice).result()
+    assert len(set(services.ids["ship"])) == id_count
 
 
 def test_failed_call_gets_a_new_id_if_a_later_compensation_may_be_its_own(services: Services) -> None:

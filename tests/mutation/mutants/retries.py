@@ -14,7 +14,6 @@ from quorate.scheduling.model.journal import Raised
 from quorate.scheduling.model.retries import RetryPoint
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows import replay
-from quorate.scheduling.workflows import rewind as rewind_plan
 from quorate.scheduling.workflows.rewind import FailedRun, plan_rewind
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -62,8 +61,8 @@ def replace_uncompensated_failures(patch: Patcher) -> None:
 
 
 def overlook_changed_arguments(patch: Patcher) -> None:
-    """Expect a failed call in a saga to keep its ID, although it receives the result of an undone call."""
-    patch.setattr(rewind_plan, "_select_receivers", always(set()))
+    """Give a new ID to a failed call in a saga if it receives the new result of an undone call."""
+    _change_plan(patch, lambda _run, raised: replace(raised, uncompensated=()))
 
 
 def keep_results_of_undone_calls(patch: Patcher) -> None:

@@ -272,6 +272,7 @@ EVENTS: list[journal.JournalEvent] = [
     journal.Observed("argument", "note", b"null"),
     journal.Observed("result", CALL, b'{"id":1}', namespace="billing"),
     journal.Raised(repeated=(CALL,), discarded=(CALL,), unordered=(CALL,), replies=(3,), reseeded_saga=1),
+    journal.Raised(repeated=(CALL,), uncompensated=((CALL, 1),)),
     journal.Signalled("done", b"null", child=CALL),
     journal.Retried(),
 ]
