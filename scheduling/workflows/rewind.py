@@ -2,7 +2,7 @@
 
 A place in the run is given by its *request count*: the number of calls and answers that the code had made by then. The
 *error* is the place from which the code has known of its failure. The *retry point* is the start of the first saga that
-has compensated since then, or else the error itself.
+has compensated since then, or the error itself if there is no such saga or it began later.
 
 | Call | In the retry |
 |---|---|
@@ -184,7 +184,8 @@ def plan_rewind(run: FailedRun) -> Raised:
     # A saga that compensated before the error belongs to an earlier failure, which the code has handled.
     sagas = [block for block in run.compensated if block.compensated_at >= run.error_at]
     first_saga = min(sagas, key=lambda block: block.number, default=None)
-    point = run.error_at if first_saga is None else first_saga.entered_at
+    # A saga in the cleanup begins after the error. The retry may omit the calls between the two, and must not diverge.
+    point = run.error_at if first_saga is None else min(first_saga.entered_at, run.error_at)
     in_sagas = {call for block in sagas for call in block.calls}
     uncompensated = _find_uncompensated_failures(run, sagas)
     replaced = in_sagas - uncompensated

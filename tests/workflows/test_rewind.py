@@ -428,6 +428,28 @@ def test_call_in_a_finally_block_runs_again_after_the_retried_call(services: Ser
     assert services.ledger == ["set_status", "ship", "set_status"]
 
 
+def test_retry_may_omit_a_call_between_the_error_and_a_saga_in_the_cleanup(services: Services) -> None:
+    async def report() -> None:
+        await services.aio["notify"]()
+
+    @quorate.workflow("order", total_timeout=HOUR)
+    async def order() -> int:
+        try:
+            return await APPROVAL
+        except asyncio.CancelledError:
+            await asyncio.gather(report())
+            async with quorate.saga() as undo:
+                undo(services.aio["release"])
+                await services.aio["ship"]()
+            raise
+
+    services.cluster.register(order)
+    handle = services.await_failure(order.submit()).retry(from_="failure")
+    handle.signal(APPROVAL, 7)
+    assert handle.result() == 7
+    assert services.ledger == ["notify", "release"]
+
+
 def test_call_after_an_error_of_the_body_itself_needs_a_choice(cluster: Cluster, services: Services) -> None:
     def order() -> None:
         services.sync["charge"]()
