@@ -691,6 +691,7 @@ class Body:
         if self.loop is not None and not compensates:
             self.loop.branches.raise_if_stop_due()
         sagas = SAGAS.get()
+        # Most calls are outside a saga, and skip the comprehension, which costs a function call in Python 3.11.
         uncompensated_in = (
             [saga.block.number for saga in sagas if not saga.block.unpaired_compensations] if sagas else []
         )
@@ -703,6 +704,7 @@ class Body:
         # `origin` identifies the requesting branch. If that branch may be reacting to the cancellation of a step, for
         # example with a rollback, the call does not start until the step has stopped.
         call.origin = None if self.branch is None else self.branch.origin
+        # A retry uses the next two fields to decide whether a failed call can keep its ID with other arguments.
         if sagas:
             call.moment = self.replay.moment
         if sagas and kind == "task":
