@@ -6,6 +6,9 @@
 | Holds the GIL in a synchronous handler or step | Stay until it returns, or has timed out and does not stop |
 | Blocks the event loop, or holds the GIL in an asyncio task or a body | Are evacuated |
 
+The peer infers the holder of the GIL (see `GilHold`). If that may be a synchronous call, the second row applies. The
+invariants below assume that the real holder is among the suspects.
+
 An *evacuated* worker keeps only the attempts that are in a synchronous handler or step. The peer *abandons* the others,
 which forbids them to execute any more code there, and requeues them. It kills the worker when none is left executing.
 
@@ -116,11 +119,11 @@ class Containment:
         # because a suspect without a timeout may be blocked on a lock, such as an import lock, whose owner cannot run.
         if any(self._clock.now() >= job.stuck_deadline for job in suspects):
             self._supervisor.kill(worker, "a handler held the GIL and did not stop")
-        elif any(activity.kind.must_yield for activity in holders.values()):
+        elif holders and all(activity.kind.must_yield for activity in holders.values()):
             # An asyncio task or a workflow's function must never run for long, so its neighbours do not wait for it.
             self._begin_evacuation(worker, "a handler held the GIL")
         else:
-            # A synchronous handler may be slow until its timeout, so only new attempts go elsewhere.
+            # The holder may be a synchronous handler, which may be slow until its timeout. Only new attempts move.
             self._supervisor.retire(worker, "a handler holds the GIL")
 
     def _check_loop(self, worker: Worker, now: float) -> None:

@@ -131,11 +131,11 @@ class GilHold:
         """Return the activities that may hold the GIL, and set `is_examined`, for which the pool's timeouts wait.
 
         A thread that waits for the GIL wakes every few milliseconds and uses almost no CPU. The holder therefore either
-        computes or never wakes. In the second case, it looks like a thread in a long blocking call, which only
-        synchronous handlers and steps may make.
+        computes or never wakes. The result is the threads that have computed, or else all sleeping threads.
 
-        The result is the first of these groups that is not empty: the threads that have computed, the sleeping threads
-        whose code must not block (an asyncio task or a workflow's body), and all sleeping threads.
+        A sleeping holder looks like any blocked thread. Even a correct asyncio task can be blocked, for example while
+        `asyncio.to_thread` waits for a thread to start. Blaming only that task would let the real holder freeze the
+        worker beyond its timeout.
         """
         self.is_examined = True
         computing = []
@@ -146,7 +146,7 @@ class GilHold:
                 computing.append(activity)
             elif usage.waits <= before.waits + 1:  # The peer's signal to dump the stacks may wake the thread once.
                 asleep.append(activity)
-        return computing or [activity for activity in asleep if activity.kind.must_yield] or asleep
+        return computing or asleep
 
 
 class ActivityWatch:

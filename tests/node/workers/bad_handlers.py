@@ -11,6 +11,8 @@ from bench.culprits import FAULTS
 from quorate.tasks import task
 from tests.polling import eventually
 
+LOOP_IS_WAITING = threading.Event()
+
 
 async def misbehave(fault: str) -> None:
     FAULTS[fault]()
@@ -45,10 +47,28 @@ def hold_gil_until_opened(path: str) -> int:
     return os.getpid()
 
 
+@task("b.hold_gil_on_loop_until_opened")
+async def hold_gil_on_loop_until_opened(path: str) -> int:
+    return hold_gil_until_opened(path)
+
+
 @task("b.wait_for_lock")
 def wait_for_lock() -> None:
     """Sleep without ever waking, like a handler that needs a lock of a thread that cannot run."""
     threading.Event().wait()
+
+
+@task("b.wait_for_lock_on_loop")
+async def wait_for_lock_on_loop() -> None:
+    """Sleep on the event loop, as `asyncio.to_thread` does if the thread that it starts cannot get the GIL."""
+    LOOP_IS_WAITING.set()
+    threading.Event().wait()
+
+
+@task("b.hold_gil_once_loop_waits")
+def hold_gil_once_loop_waits() -> None:
+    LOOP_IS_WAITING.wait()
+    FAULTS["sleep_with_gil"]()
 
 
 @task("b.hold_gil_repeatedly")

@@ -54,7 +54,7 @@ def test_threads_beyond_the_limit_run_without_an_entry() -> None:
     [
         pytest.param([(CALL, "sleeps"), (CALL, "computes"), (LOOP, "sleeps")], [1], id="one computes"),
         pytest.param([(CALL, "waits"), (CALL, "sleeps"), (CALL, "sleeps")], [1, 2], id="several sleep"),
-        pytest.param([(CALL, "sleeps"), (LOOP, "sleeps")], [1], id="only one may not sleep"),
+        pytest.param([(CALL, "sleeps"), (LOOP, "sleeps")], [0, 1], id="an asyncio task may wait for a lock"),
         pytest.param([(CALL, "waits")], [], id="all wait for it"),
     ],
 )
@@ -197,10 +197,10 @@ async def test_culprits_without_victims_do_not_use_up_the_workers() -> None:
 # --- Synchronous handlers that hold the GIL ---
 
 
-def start_holding(harness: PoolHarness, **fields: Any) -> Attempt:
+def start_holding(harness: PoolHarness, handler: str = "b.hold_gil_until_opened", **fields: Any) -> Attempt:
     """Start a handler that holds the GIL until `release_gil` is called."""
     os.mkfifo(harness.directory / "gil")
-    return harness.start("b.hold_gil_until_opened", {"path": str(harness.directory / "gil")}, **fields)
+    return harness.start(handler, {"path": str(harness.directory / "gil")}, **fields)
 
 
 def release_gil(harness: PoolHarness) -> None:
@@ -276,6 +276,35 @@ async def test_timed_out_holder_of_the_gil_is_killed_although_it_cannot_be_told_
         holder = start_holding(harness, timeout_s=1)
         assert requeued(await harness.outcome(neighbour)).group_size == 1
         assert requeued(await harness.outcome(holder)).group_size == 1
+
+
+@pytest.mark.slow
+async def test_timed_out_holder_of_the_gil_is_killed_although_an_async_neighbour_waits_for_a_lock(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorate.node.workers.pool.pool.CLEANUP_S", 0.5)
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=1.0, max_processes=1) as harness:
+        neighbour = harness.start_gated()
+        await harness.wait_until_started(neighbour)
+        holder = harness.start("b.hold_gil_once_loop_waits", timeout_s=5)
+        await harness.wait_until_started(holder)
+        waiter = harness.start("b.wait_for_lock_on_loop")
+        assert requeued(await harness.outcome(neighbour)).group_size == 0
+        assert "this attempt held the GIL" not in requeued(await harness.outcome(waiter)).reason
+
+
+@pytest.mark.slow
+async def test_nothing_is_repeated_while_a_synchronous_handler_may_be_the_holder_of_the_gil() -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=1.0) as harness:
+        neighbour = harness.start_gated(handler="t.async_gate")
+        await harness.wait_until_started(neighbour, harness.start("b.wait_for_lock"))
+        (worker,) = harness.workers
+        holder = start_holding(harness, "b.hold_gil_on_loop_until_opened")
+        await harness.wait_until(lambda: worker.retired, "the peer has responded to the stall")
+        release_gil(harness)
+        harness.open_gates()
+        assert value_of(await harness.outcome(holder)) == worker.pid
+        assert value_of(await harness.outcome(neighbour))
 
 
 @pytest.mark.slow
