@@ -50,7 +50,9 @@ ABANDON_AFTER_S = 0.25
 GIL_MEASUREMENT_S = 0.25
 """How long the threads of a silent worker are watched, at least, to find the one that holds the GIL."""
 DUMP_S = 0.15
-"""The time that a worker has to write its stacks."""
+"""The time in which a worker normally writes its stacks."""
+LATE_DUMP_S = 2.0
+"""How long the peer waits for a missing stack, because a busy host may not run the worker at once."""
 
 log = structlog.get_logger("quorate.workers")
 
@@ -94,7 +96,7 @@ class Containment:
         2. After `GIL_MEASUREMENT_S`, each call finds the holders from that usage, and credits the other attempts.
         3. When a holder has timed out, or the peer can wait no longer for the stall to end (`_is_overdue`), the worker
            is asked once to dump its stacks.
-        4. `DUMP_S` later, the dump is complete, and `_respond_to_gil_hold` can report where the holder is.
+        4. When the dump is complete, `_respond_to_gil_hold` can report where the holder is.
         """
         if (hold := worker.watch.gil_hold) is None:
             worker.watch.gil_hold = GilHold(worker.pid, worker.watch.activities, now)
@@ -108,7 +110,10 @@ class Containment:
             return
         if worker.dumped_at < hold.began_at:  # No dump has been requested during this hold.
             worker.dump_stacks(now)
-        if now - worker.dumped_at >= DUMP_S:
+        waited_s = now - worker.dumped_at
+        if waited_s < DUMP_S:
+            return
+        if waited_s >= LATE_DUMP_S or all(read_stack(worker, activity.thread) for activity in holders.values()):
             self._respond_to_gil_hold(worker, holders)
 
     def _respond_to_gil_hold(self, worker: Worker, holders: Mapping[WorkerJob, Activity]) -> None:

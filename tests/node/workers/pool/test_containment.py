@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 
 from quorate.node.system.host import ThreadUsage
 from quorate.node.workers.pool import health
+from quorate.node.workers.pool.containment import DUMP_S
 from quorate.node.workers.pool.culprits import describe_location
 from quorate.node.workers.pool.health import GilHold
 from quorate.node.workers.protocol.shared_state import ABANDONED, MAX_ACTIVITIES, Activity, ActivityKind, SharedState
@@ -91,6 +92,24 @@ async def test_only_the_async_task_that_was_executing_is_blamed(handler: str, fa
         (named,) = [event for event in events if event["event"] == "culprit_found"]
         assert named["task"] == culprit.task
         assert f"in {fault}" in named["stack"]
+
+
+@pytest.mark.slow
+async def test_holder_of_the_gil_is_named_with_its_stack_although_its_worker_dumps_it_late(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with pool_harness(processes=True, modules=MODULES, unresponsive_s=1.0) as harness:
+        (worker,) = harness.workers
+        dump_stacks = worker.dump_stacks
+
+        def dump_late(now: float) -> None:
+            worker.dumped_at = now
+            asyncio.get_running_loop().call_later(2 * DUMP_S, dump_stacks, now)
+
+        monkeypatch.setattr(worker, "dump_stacks", dump_late)
+        await harness.wait_until_started(harness.start("b.wait_forever"))
+        outcome = await harness.run("b.on_loop", {"fault": "sleep_with_gil"})
+        assert "sleep_with_gil (culprits.py:" in requeued(outcome).reason
 
 
 @pytest.mark.slow
