@@ -50,7 +50,7 @@ from quorate.scheduling.model.task import (
     TaskId,
 )
 from quorate.scheduling.policy.priority import LocalQueue
-from quorate.scheduling.policy.retry import next_retry_ms
+from quorate.scheduling.policy.retry import next_retry_for_outcome_ms
 
 NO_TASKS: frozenset[TaskId] = frozenset()
 HEARTBEAT_S = 0.5
@@ -170,8 +170,8 @@ class Island:
         if not isinstance(outcome, Failed) or mode != "continue" or record is None or not self.active:
             return False
         failures = record.failures + 1
-        delay_ms = next_retry_ms(record.retry, task, failures, outcome.error)
-        if delay_ms is None or outcome.retry_override == "fail" or record.current_handler != record.handler:
+        delay_ms = next_retry_for_outcome_ms(record.retry, task, failures, outcome)
+        if delay_ms is None or record.current_handler != record.handler:
             return False
         attempt = build_attempt(machine, record, NO_FENCE, now)
         not_before = now + delay_ms / 1000

@@ -33,7 +33,7 @@ from quorate.scheduling.model.task import (
     Succeeded,
     TaskId,
 )
-from quorate.scheduling.policy.retry import next_retry_ms
+from quorate.scheduling.policy.retry import next_retry_for_outcome_ms
 
 NO_FENCE = 0
 PREFETCH = 32
@@ -147,8 +147,8 @@ class OfflineRunner:
             self._end(job, success_operations(outcome))
         elif isinstance(outcome, Failed):
             job.failures += 1
-            delay_ms = next_retry_ms(job.retry, task, job.failures, outcome.error)
-            if delay_ms is None or outcome.retry_override == "fail":
+            delay_ms = next_retry_for_outcome_ms(job.retry, task, job.failures, outcome)
+            if delay_ms is None:
                 self._end(job, (SetError(outcome.error, None),))
             else:
                 job.not_before = self._replica.now() + delay_ms / 1000

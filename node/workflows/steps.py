@@ -34,7 +34,7 @@ from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.journal import STEP_START_SLACK_MS, Ended, TimedOut
 from quorate.scheduling.model.task import AttemptOutcome, Failed, Returned, Snoozed, Succeeded, TaskError, all_arguments
 from quorate.scheduling.model.types import MAX_MS
-from quorate.scheduling.policy.retry import next_retry_ms
+from quorate.scheduling.policy.retry import next_retry_for_outcome_ms
 from quorate.scheduling.workflows.calls import Call
 from quorate.scheduling.workflows.origins import follows
 from quorate.scheduling.workflows.replay import Replay
@@ -345,7 +345,8 @@ class StepScheduler:
         elif isinstance(outcome, Snoozed):
             ended = Ended(call.id, retry_ms=outcome.delay_ms)
         elif isinstance(outcome, Failed):
-            ended = Ended(call.id, error=outcome.error, retry_ms=_retry_delay_ms(call, outcome))
+            retry_ms = next_retry_for_outcome_ms(call.payload.handler.retry, call.id, call.failures + 1, outcome)
+            ended = Ended(call.id, error=outcome.error, retry_ms=retry_ms)
         else:
             return False
         self._replay.write_buffer.add(ended)
@@ -360,14 +361,3 @@ def _has_caused_attempt_timeout(call: Call) -> bool:
     # The stack is the text of a traceback, in which each frame's line ends with the name of its function.
     code = getattr(inspect.unwrap(call.payload.handler.function), "__code__", None)
     return code is not None and f" in {code.co_name}\n" in call.timeout.stack
-
-
-def _retry_delay_ms(call: Call, failed: Failed) -> int | None:
-    """Return the delay before the next try of a failed step, or None if it has no further try."""
-    retry = call.payload.handler.retry
-    failures = 1 + sum([each.error is not None for each in call.tries])  # A snooze does not count.
-    if failed.retry_override == "retry":  # The step has raised `RetryAfter`.
-        return failed.delay_ms if retry is not None and failures <= retry.max else None
-    if failed.retry_override:  # Any other override, such as that of `Fail`, forbids a retry.
-        return None
-    return next_retry_ms(retry, call.id, failures, failed.error)

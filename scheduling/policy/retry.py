@@ -6,7 +6,7 @@ peer and every log replay computes the same delay.
 
 from hashlib import blake2b
 
-from quorate.scheduling.model.task import Retry, TaskError, TaskId
+from quorate.scheduling.model.task import Failed, Retry, TaskError, TaskId
 from quorate.scheduling.model.types import MAX_DURATION_S, RaisedError
 
 INITIAL_BACKOFF_MS = 2_000
@@ -59,6 +59,15 @@ def next_retry_ms(retry: Retry | None, task: TaskId, failures: int, error: TaskE
     if retry is None or failures > retry.max or not is_retryable(retry, error):
         return None
     return retry_delay_ms(retry, task, failures)
+
+
+def next_retry_for_outcome_ms(retry: Retry | None, task: TaskId, failures: int, failed: Failed) -> int | None:
+    """Return the result of `next_retry_ms`, unless the handler has overridden it with `Fail` or `RetryAfter`."""
+    if failed.retry_override == "fail":
+        return None
+    if failed.retry_override == "retry":
+        return failed.delay_ms if retry is not None and failures <= retry.max else None
+    return next_retry_ms(retry, task, failures, failed.error)
 
 
 def next_failure_handler_retry_ms(task: TaskId, failures: int, error: TaskError) -> int | None:

@@ -77,6 +77,11 @@ class Call(Trigger):
     def id(self) -> TaskId:
         return self.record.call
 
+    @property
+    def failures(self) -> int:
+        """The number of a step's tries that have failed. A snooze does not count."""
+        return sum([each.error is not None for each in self.tries])
+
 
 def describe_call(record: Called) -> str:
     """Describe a call for an operator, as in `task shop.charge({"cents":5}) at shop.py:12`."""
