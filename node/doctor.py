@@ -84,6 +84,24 @@ class Diagnostic(msgspec.Struct, frozen=True):
     """The suggested action. Empty if the check passed."""
 
 
+CLUSTER_WARNINGS = {
+    "voters_missing": Diagnostic(
+        "warning",
+        "voters",
+        "the cluster tolerates no failure, because peers in the cluster file are not voters",
+        "add them with `quorate member add`; see `quorate docs operations/growing`",
+    ),
+    "no_suitable_peer": Diagnostic(
+        "warning",
+        "queued tasks",
+        "no live peer can run some tasks, for example because their handler was renamed",
+        "run `quorate task list --state ready --state-reason no_suitable_peer`, and then `quorate task why ID`; "
+        "see `quorate docs operations/stalled-tasks`",
+    ),
+}
+"""The diagnostics for the warnings of `/readyz`, by kind. Its other warnings concern retention."""
+
+
 def diagnose(path: Path | str, peer_id: str | None = None) -> list[Diagnostic]:
     """Run all checks for a cluster file or the data directory of a lone peer. Errors are returned as diagnostics."""
     try:
@@ -269,7 +287,7 @@ def _check_other_peers(config: ClusterConfig, peer_id: str | None, local: list[P
             follow_ups["shard map"] = partial(_compare_map, prober, peer)
             follow_ups["links to other shards"] = partial(_find_unreachable_shards, prober, peer)
         checked = [_run(f"{name}, {what}", run if responses else _skip) for what, run in follow_ups.items()]
-        return [*raft, ready, *checked, *chain.from_iterable(_report_voters(name, each) for each in responses)]
+        return [*raft, ready, *checked, *chain.from_iterable(_report_warnings(name, each) for each in responses)]
 
     with ThreadPoolExecutor(max_workers=MAX_PROBES) as pool:
         yield from chain.from_iterable(pool.map(check_peer, [peer for peer in config.peers if peer.id != peer_id]))
@@ -339,18 +357,16 @@ def _check_readiness(prober: Prober, peer: PeerConfig, on_response: Callable[[Ht
 
 
 def _check_retention(response: HttpProbe) -> str:
-    if titles := [title for kind, title in response.warnings if kind != "voters_missing"]:
+    if titles := [title for kind, title in response.warnings if kind not in CLUSTER_WARNINGS]:
         fix = "run `quorate status` to see the namespaces and limits; see `quorate docs operations/monitoring`"
         raise ProbeError("; ".join(titles).lower(), fix, "warning")
     return "the history has room, and has lost nothing recently"
 
 
-def _report_voters(name: str, response: HttpProbe) -> Iterator[Diagnostic]:
-    """Pass on the warning with which a peer qualifies its readiness."""
-    if "voters_missing" in dict(response.warnings):
-        detail = "the cluster tolerates no failure, because peers in the cluster file are not voters"
-        fix = "add them with `quorate member add`; see `quorate docs operations/growing`"
-        yield Diagnostic("warning", f"{name}, voters", detail, fix)
+def _report_warnings(name: str, response: HttpProbe) -> Iterator[Diagnostic]:
+    for kind, _ in response.warnings:
+        if warning := CLUSTER_WARNINGS.get(kind):
+            yield msgspec.structs.replace(warning, subject=f"{name}, {warning.subject}")
 
 
 def _check_clock(response: HttpProbe, max_skew_ms: float) -> str:

@@ -209,10 +209,14 @@ def test_import_that_prevents_forks_is_a_warning_with_its_cause(
     assert all("the thread 'poller'" in each.detail for each in findings)
 
 
-def test_listed_peers_that_do_not_vote_are_a_warning(tmp_path: Path) -> None:
-    with stub_http_server(body=b"[!]voters_missing: Listed peers are not voters\nok") as address:
+@pytest.mark.parametrize(("kind", "subject"), [("voters_missing", "voters"), ("no_suitable_peer", "queued tasks")])
+def test_warning_of_a_ready_peer_is_passed_on(tmp_path: Path, kind: str, subject: str) -> None:
+    with stub_http_server(body=f"[!]{kind}: A title\nok".encode()) as address:
         findings = doctor.check(with_address(plaintext_config(tmp_path), 1, http=address), "a")
-    assert (found(findings, "peer b, voters").level, found(findings, "peer b, retention").level) == ("warning", "ok")
+    assert (found(findings, f"peer b, {subject}").level, found(findings, "peer b, retention").level) == (
+        "warning",
+        "ok",
+    )
 
 
 def test_files_of_peer_on_another_host_are_skipped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from quorate.api.shards import GROUP_HEADER
 from quorate.consensus.status import MemberStatus, ReadinessCheck
 from quorate.conversion.blobs import namespace_of
 from quorate.node.admission.errors import invalid_field
-from quorate.node.http.cluster.problems import check_voters
+from quorate.node.http.cluster.problems import check_ready_tasks, check_voters
 from quorate.node.http.cross_shard.status import fetch_statuses, select_shards, spans_shards
 from quorate.node.http.monitoring.retention import check_retention, describe_retention
 from quorate.node.http.monitoring.runbooks import RUNBOOKS
@@ -80,6 +80,9 @@ async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCh
         checks["shard"] = check
     # `quorate doctor` reads the warnings without credentials, so they give no namespace and no number.
     findings = [*check_retention(service.peer.replica, None), *check_voters(service, status)]
+    if status.ready:  # Otherwise, tasks may lack a peer only because this one has no session yet.
+        blocked = check_ready_tasks(service.peer.machine, None)
+        findings += [(kind, text) for kind, text in blocked if kind == "no_suitable_peer"]
     warnings = {kind: RUNBOOKS[kind].title for kind, _ in findings}
     return _health_response(service, checks, query, [f"[!]{kind}: {title}" for kind, title in warnings.items()])
 

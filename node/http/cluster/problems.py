@@ -59,7 +59,7 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
         *_check_lost_values(service, namespace),
         *check_retention(service.peer.replica, None if namespace is None else [namespace]),
         *_check_pauses(machine, caller, namespace),
-        *_check_ready_tasks(machine, namespace),
+        *check_ready_tasks(machine, namespace),
         *_check_interventions(machine, namespace),
         *_check_schedules(machine, caller, namespace),
         *_check_outbox(service, caller, namespace),
@@ -166,7 +166,8 @@ def _check_pauses(machine: StateMachine, caller: Caller, namespace: str | None) 
         yield "paused", f"No attempts start for {_join(targets)}."
 
 
-def _check_ready_tasks(machine: StateMachine, namespace: str | None) -> Iterator[Finding]:
+def check_ready_tasks(machine: StateMachine, namespace: str | None) -> Iterator[Finding]:
+    """Report the ready tasks that wait for a suitable peer, for a circuit breaker or for the end of a pause."""
     blocked: dict[str, Counter[str]] = {}
     classes = ((task, count) for task, count in machine.ready_classes() if namespace in (None, task.namespace))
     for task, count in islice(classes, MAX_CHECKED_CLASSES):

@@ -209,3 +209,12 @@ async def test_listed_peer_that_does_not_vote_is_reported(site: Site, monkeypatc
     assert (await Scene(site, OWN).send("GET", "/v1/cluster", principal=CALLER))["missing_voters"] == detail
     async with site.http.get("/readyz") as response:
         assert (response.status, "[!]voters_missing" in await response.text()) == (200, True)
+
+
+async def test_ready_peer_warns_of_tasks_without_a_handler_but_names_none(site: Site) -> None:
+    async with site.http.get("/readyz") as response:
+        assert "[!]" not in await response.text()
+    await unknown_handler(Scene(site, OWN))
+    async with site.http.get("/readyz") as response:
+        assert response.status == 200
+        assert (await response.text()).splitlines() == ["[!]no_suitable_peer: Tasks have no suitable peer", "ok"]
