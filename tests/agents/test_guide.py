@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 from pydantic import BaseModel
-from pydantic_ai import ModelResponse, ModelRetry, TextPart, ToolCallPart, ToolReturnPart
+from pydantic_ai import Agent, ModelResponse, ModelRetry, RunContext, RunUsage, TextPart, ToolCallPart, ToolReturnPart
+from pydantic_ai.conversation import Conversation
 from pydantic_ai.models.function import FunctionModel
 
 import quorate
@@ -132,6 +133,48 @@ def test_deploy_that_reorders_two_runs_holds_the_workflow(cluster: Cluster, guid
     release(["ada", "eve"])
     cluster.run(3 * DAY_S)
     assert handle.state == "held"
+
+
+@pytest.mark.quorate(crash_everywhere=True)
+def test_messages_of_a_new_conversation_are_the_same_in_every_replay(cluster: Cluster, guide: Any) -> None:
+    @quorate.step
+    async def begin() -> str:
+        run = await guide.writer.run("Hello.", deps="ada", conversation=Conversation())
+        return str(run.all_messages_json().decode())
+
+    @quorate.step
+    async def store(messages: str) -> str:
+        return messages
+
+    @quorate.workflow("chat")
+    async def chat() -> bool:
+        messages = await begin()
+        stored = await store(messages)
+        await asyncio.sleep(DAY_S)
+        return stored == messages
+
+    cluster.register(chat)
+    assert chat.submit().result()
+
+
+def test_usage_of_a_delegate_counts_although_its_tool_fails(cluster: Cluster, guide: Any) -> None:
+    async def send(context: RunContext[None]) -> None:
+        await guide.writer.run("Write.", deps="ada", usage=context.usage)
+        raise ConnectionError
+
+    @quorate.step
+    async def count_requests() -> int:
+        usage = RunUsage()
+        with pytest.raises(ConnectionError):
+            await Agent("test", tools=[send]).run("Hello.", usage=usage)
+        return int(usage.requests)
+
+    @quorate.workflow("chat")
+    async def chat() -> int:
+        return await count_requests()
+
+    cluster.register(chat)
+    assert chat.submit().result() == 2
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
