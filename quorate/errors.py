@@ -165,7 +165,7 @@ class TaskFailedError(QuorateError):
         origin = vars(self)[ORIGIN] = ErrorOrigin(task, error)
         super().__init__(str(origin))
         if self.traceback:
-            self.add_note(f"\nRemote traceback of task {task}:\n{self.traceback.rstrip()}")
+            self.add_note(f"\nRemote traceback of task or step {task}:\n{self.traceback.rstrip()}")
 
 
 class TaskCancelledError(QuorateError):

@@ -75,6 +75,7 @@ from quorate.scheduling.model.task import (
     TaskError,
     TaskId,
 )
+from quorate.scheduling.policy.retry import FAILURE_HANDLER_RETRY
 
 
 def on_partition(task: Task) -> OnPartition:
@@ -101,6 +102,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
     runtime = task.runtime
     workflow = machine.workflows.get(task.id) if runtime is not None and runtime.has_journal else None
     is_failing = runtime is not None and runtime.failure_handler.is_active
+    retry = FAILURE_HANDLER_RETRY if is_failing else task.retry
     return Attempt(
         task=task.id,
         handler=task.current_handler,
@@ -119,6 +121,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         seq=task.seq,
         priority=sort_priority(task),
         task_priority=effective_priority(task),
+        has_retry_left=retry is not None and task.failures < retry.max,
         failure=task.error if is_failing else None,
         checkpoint_interval_ms=options.checkpoint_interval_ms,
         schedule=options.schedule,

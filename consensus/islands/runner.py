@@ -134,7 +134,10 @@ class OfflineRunner:
         number = job.attempt.attempt if job.attempts == 1 else job.attempt.attempt + 1
         offset_ms = clock_offset_ms(self._replica.scheduling_ms(), self._replica.now())
         id_key = self._replica.machine.id_key
-        job.attempt = replace(job.attempt, attempt=number, clock_offset_ms=offset_ms, id_key=id_key)
+        has_retry_left = job.retry is not None and job.failures < job.retry.max
+        job.attempt = replace(
+            job.attempt, attempt=number, clock_offset_ms=offset_ms, id_key=id_key, has_retry_left=has_retry_left
+        )
         self._replica.ports.work.start(job.attempt)
 
     def on_work_done(self, task: TaskId, outcome: AttemptOutcome) -> None:

@@ -210,7 +210,9 @@ class Context:
         self.started_at = self._clock.monotonic()
         self._deadline = self._log = None
 
-    def for_step(self, call_id: TaskId, handler: str, args: bytes, number: int, timeout_ms: int) -> "Context":
+    def for_step(
+        self, call_id: TaskId, handler: str, args: bytes, number: int, timeout_ms: int, *, has_retry_left: bool
+    ) -> "Context":
         """Create the context of an inline step, which shares only this one's log. For internal use."""
         step = copy.copy(self)
         step.assignment = msgspec.structs.replace(
@@ -222,6 +224,7 @@ class Context:
             results={},
             checkpoints=(),
             has_recorded_arguments=True,
+            has_retry_left=has_retry_left,
         )
         step.call_id = call_id
         step.handler = handler

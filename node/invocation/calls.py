@@ -389,9 +389,12 @@ def _outcome_from_exception(exception: BaseException, context: Context) -> Attem
     # An assignment would raise if the exception is a frozen dataclass.
     BaseException.with_traceback(exception, trace)
     error = to_task_error(exception if instruction is None else instruction, exception)
-    log_failure(context, error, exception)
     if isinstance(instruction, RetryAfter):
+        # A requested retry must not alert anyone, unless no retry is left or it would hide another error.
+        has_other_error = not all(isinstance(leaf, RetryAfter | Snooze) for leaf in flatten_group(exception))
+        log_failure(context, error, exception, is_expected=context.assignment.has_retry_left and not has_other_error)
         return Failed(error, context.elapsed_ms, "retry", round(instruction.seconds * 1000))
+    log_failure(context, error, exception)
     is_final = isinstance(instruction, Fail) or _is_over_limit(context)
     return Failed(error, context.elapsed_ms, "fail" if is_final else "")
 
@@ -424,16 +427,23 @@ def _create_exception(error: TaskError) -> Exception:
     return exception
 
 
-def log_failure(context: Context, error: TaskError, exception: BaseException | None = None) -> None:
-    """Log a failed attempt and report it to Sentry, if imported. A missing `exception` is created from `error`."""
+def log_failure(
+    context: Context, error: TaskError, exception: BaseException | None = None, *, is_expected: bool = False
+) -> None:
+    """Log a failed attempt and report it to Sentry, if imported. A missing `exception` is created from `error`.
+
+    An expected failure is only logged, as a warning.
+    """
     if context.is_dry_run:
         return  # The attempt only checks new code, and no real task has failed.
     if exception is None:
         exception = _create_exception(error)
+    # Since version 3, Sentry's SDK ignores log records by default, so report the exception directly. Earlier versions
+    # drop the log record as a duplicate, which is why the event with the tags comes first.
+    if not is_expected and (sentry := sys.modules.get("sentry_sdk")) is not None:
+        with contextlib.suppress(Exception):
+            sentry.capture_exception(exception, tags={"quorate.task": context.task, "quorate.handler": context.handler})
     # An application's log filter or handler can raise anything, and must not change the attempt's outcome.
     with contextlib.suppress(Exception):
-        log.error(FAILURE_MESSAGE, context.attempt, context.handler, error.type, exc_info=exception)
-        # Since version 3, Sentry's SDK ignores log records by default, so report the exception directly. If the SDK has
-        # already captured the exception, it drops the duplicate.
-        if (sentry := sys.modules.get("sentry_sdk")) is not None:
-            sentry.capture_exception(exception)
+        level = logging.WARNING if is_expected else logging.ERROR
+        log.log(level, FAILURE_MESSAGE, context.attempt, context.handler, error.type, exc_info=exception)

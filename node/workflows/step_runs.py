@@ -28,7 +28,11 @@ class StepRun:
         self.is_async = payload.handler.is_async
         self.timeout_s = timeout_ms / 1000
         """The time that the host must allow the step from its start, or 0 for no limit."""
-        self.context = workflow.for_step(call.id, payload.handler.name, payload.args, len(call.tries) + 1, timeout_ms)
+        retry = payload.handler.retry
+        has_retry_left = retry is not None and call.failures < retry.max
+        self.context = workflow.for_step(
+            call.id, payload.handler.name, payload.args, len(call.tries) + 1, timeout_ms, has_retry_left=has_retry_left
+        )
         self.task: asyncio.Task[AttemptOutcome] | None = None
         """The asyncio task of an async step, while it runs."""
         self.timeout: Failed | None = None

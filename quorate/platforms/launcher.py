@@ -213,5 +213,5 @@ def remove_attempt_failures(log: str) -> str:
     Any error that remains comes from the peer itself or from a handler's own logging.
     """
     records = re.split(r"(?m)^(?=\d{4}-\d\d-\d\d[T ])", log)
-    failure = re.compile(r"\S+ \[error *\] (Attempt \d+ of \S+ failed|attempt_failed)")
+    failure = re.compile(r"\S+ \[(error|warning) *\] (Attempt \d+ of \S+ failed|attempt_failed)")
     return "".join([record for record in records if not failure.match(record)])

@@ -81,7 +81,7 @@ class RetryAfter(PicklableError):
 
     def __init__(self, seconds: Duration, message: str = "", code: str | int = "") -> None:
         self.seconds = _validate_delay(to_seconds(seconds))
-        super().__init__(message or f"retry requested in {self.seconds:g} s")
+        super().__init__(message or f"retry requested in {self.seconds:g} s, if `Retry(max=...)` allows another")
         self.code = str(code)
 
 

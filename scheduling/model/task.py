@@ -495,6 +495,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """For a workflow, the moment at which it set each of its published values."""
     task_priority: int = 0
     """The priority of the task, without a promotion. The calls of a workflow inherit it."""
+    has_retry_left: bool = False
+    """Whether the retry policy's `max` allows another attempt after this one fails. It only selects a log level."""
 
     @property
     def owner_id(self) -> str:

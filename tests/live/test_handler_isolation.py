@@ -288,7 +288,8 @@ import ctypes, threading, quorate, sentry_sdk
 
 def record(event, hint):
     with open({path!r}, "a") as file:
-        file.write(event["exception"]["values"][-1]["type"] + " ")
+        tags = event["tags"]
+        print(tags["quorate.task"], tags["quorate.handler"], event["exception"]["values"][-1]["type"], file=file)
 
 @quorate.on_worker_start
 def start_sentry():
@@ -296,6 +297,9 @@ def start_sentry():
 
 @quorate.task("s.raises")
 def raises(): raise KeyError("missing")
+
+@quorate.task("s.retries", retry=quorate.Retry(max=2))
+def retries(): raise quorate.RetryAfter(0)
 
 @quorate.task("s.hangs", timeout=0.5)
 def hangs(): quorate.current().cancelled.wait()
@@ -310,9 +314,13 @@ def test_sentry_receives_exceptions_timeouts_and_crashes(start: Start, tmp_path:
     events.touch()
     (tmp_path / "tracked.py").write_text(SENTRY.format(path=str(events)))
     _, client = start(more="modules: [tracked]\n")
-    for name in ("s.raises", "s.hangs", "s.crashes"):
-        assert client.submit(name).exception(60) is not None
-    eventually(lambda: events.read_text().split() == ["KeyError", "TimeoutError", "ProcessDied"], 30, "three events")
+    errors = {"s.raises": "KeyError", "s.retries": "RetryAfter", "s.hangs": "TimeoutError", "s.crashes": "ProcessDied"}
+    expected = []
+    for name, error in errors.items():
+        handle = client.submit(name)
+        assert handle.exception(60) is not None
+        expected.append(f"{handle.id} {name} {error}")
+    eventually(lambda: events.read_text().splitlines() == expected, 30, "one event for each task")
 
 
 @pytest.mark.parametrize("processes", [False, True])

@@ -1,15 +1,18 @@
 """Tests of running tasks in a minority partition (an island) and reconciling the results afterwards."""
 
+from functools import partial
+
 import msgspec
 import pytest
 
 from quorate.consensus.protocol.commands import Done
 from quorate.netsim.runner.play import play, run_until_tombstones_deleted
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
+from quorate.netsim.world import workers
 from quorate.netsim.world.workers import HandlerBehavior, StartedAttempt
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.options import Constraint, OnPartition, PartitionOptions
-from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Retry, State, Task, TaskId, TaskOptions
+from quorate.scheduling.model.task import TERMINAL_STATES, Failed, NewTask, Retry, State, Task, TaskId, TaskOptions
 from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, submit, wait_for_reply, workers_of
 
 RUN = TaskOptions(partition=PartitionOptions(run=True))
@@ -193,6 +196,27 @@ def test_running_task_attempt_can_finish_during_network_partition(mode: OnPartit
     assert len(fences) == 1 + failures
     assert not any(fences[1:]), "offline attempts must have no fence"
     assert {start.attempt.seq for start in starts_of(world, reply.task)} == {record.seq}, "a retry has the same context"
+
+
+def test_island_retries_after_the_delay_that_the_handler_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first attempt was claimed through Raft, and the others start on the island. `on` matches none of them."""
+    monkeypatch.setattr(workers, "Failed", partial(Failed, retry_override="retry", delay_ms=10_000))
+    world = cluster()
+    leader = leader_id(world)
+    island = others(world, leader)[0]
+    where = (Constraint("peer", "=", (island,)),)
+    options = TaskOptions(partition=PartitionOptions(on_partition="continue"), where=where)
+    peer = running(world, leader)
+    args = msgspec.json.encode(HandlerBehavior(5.0, 2))
+    task = NewTask(peer.new_id(), "sim.work", args, retry=Retry(max=2, on=("KeyError",)), options=options)
+    peer.submit([task], peer.now() + 10.0, ReplyRecorder())
+    world.wake(leader)
+    assert world.run_until(lambda: runs_of(world, task.id) == [island], 5.0)
+    with world.fault("partition", island):
+        for seconds, attempts in [(14, 1), (2, 2), (13, 2), (3, 3)]:
+            world.run(seconds)
+            assert runs_of(world, task.id) == [island] * attempts
+    assert [start.attempt.has_retry_left for start in starts_of(world, task.id)] == [True, True, False]
 
 
 def test_checkers_allow_loss_of_tasks_that_were_stored_only_in_outbox_of_wiped_peer() -> None:

@@ -40,4 +40,4 @@ def test_traceback_keeps_every_member_of_an_exception_group() -> None:
 
 def test_uncaught_task_failure_shows_the_remote_traceback() -> None:
     error = TaskFailedError("T1", {"type": "KeyError", "message": "a", "traceback": "line 1\nline 2\n"})
-    assert error.__notes__ == ["\nRemote traceback of task T1:\nline 1\nline 2"]
+    assert error.__notes__ == ["\nRemote traceback of task or step T1:\nline 1\nline 2"]
