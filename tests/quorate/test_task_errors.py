@@ -135,7 +135,7 @@ def test_error_matches_the_original_class_and_stays_usable(original: Exception, 
     assert (error.task, error.type) == ("T1", type(original).__name__)
     assert error.message == getattr(original, "message", str(original))
     assert str(error) == f"task T1 failed: {error.type}: {original}"
-    assert "task T1" in "".join(traceback.format_exception(error))
+    assert "task or step T1" in "".join(traceback.format_exception(error))
     assert bool(error)
     assert {error: repr(error)}
     assert CALLS == []
