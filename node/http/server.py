@@ -353,7 +353,8 @@ class HttpServer:
             allowed = DIAGNOSTIC_OPERATIONS if self._service.peer.replica.superseded else QUARANTINE_OPERATIONS
             if route.endpoint.name not in allowed:
                 raise problem_from_outcome(refusal)
-        if principal != ANONYMOUS or not request.raw.can_read_body:
+        # A complete request must not get status 408 for the time that it waits for this peer.
+        if principal != ANONYMOUS or request.raw.content.is_eof():
             request.connection.mark_established()
         permit = self._service.admission.admit_request(route.endpoint)
         request.caller = caller
@@ -366,6 +367,7 @@ class HttpServer:
                 and not refusal
                 and route.endpoint.name not in DIAGNOSTIC_OPERATIONS
             ):
+                request.connection.mark_established()  # The body may arrive during the wait, and has its own timeout.
                 await self._service.gateway.wait_for_replay(request.timeout_s())
             if request.query_string:
                 request.query = split_query(request.query_string, route.endpoint.query.__struct_fields__)

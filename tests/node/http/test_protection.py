@@ -14,6 +14,7 @@ from quorate.node.admission.errors import ProblemError, no_quorum
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.node.http.authentication import parse_host
 from quorate.node.http.connection_limits import ConnectionLimiter, address_group
+from quorate.node.http.overload import RequestPermit
 from quorate.node.http.request import HttpRequest
 from tests.node.http.conftest import OpenSite, Site
 from tests.polling import eventually_async
@@ -86,6 +87,30 @@ async def test_request_that_arrives_while_the_peer_is_paused_is_served(
         site.server._sweep()
     assert _status(await reader.read()) == 200
     writer.close()
+
+
+@pytest.mark.parametrize("is_replaying", [False, True])
+async def test_request_that_the_peer_delays_does_not_time_out(
+    site: Site, monkeypatch: pytest.MonkeyPatch, is_replaying: bool
+) -> None:
+    body = b'{"handler": "builtin.noop"}'
+    head = HEAD + b"Connection: close\r\nContent-Length: %d\r\n\r\n" % len(body)
+    reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
+
+    async def wait_a_minute(*_args: object) -> None:
+        if is_replaying:
+            writer.write(body)  # Many clients send the body in a second packet.
+        site.server._limiter.sweep(asyncio.get_running_loop().time() + 60)
+
+    if is_replaying:
+        monkeypatch.setattr(site.peer.raft, "is_replaying", True)
+        monkeypatch.setattr(site.server._service.gateway, "wait_for_replay", wait_a_minute)
+    else:
+        monkeypatch.setattr(RequestPermit, "wait_for_turn", wait_a_minute)
+    writer.write(head if is_replaying else head + body)
+    response = await reader.read()
+    writer.close()
+    assert _status(response) == 201
 
 
 async def test_header_timeout_applies_to_keepalive_connections(open_site: OpenSite) -> None:
