@@ -15,9 +15,9 @@ from typing import Final, Literal, Protocol, get_args
 import msgspec
 
 from quorate.scheduling.model.options import StateMachineFailure
-from quorate.scheduling.model.task import Retry, RetryOverride
+from quorate.scheduling.model.task import Failed, Retry, RetryOverride
 from quorate.scheduling.model.types import Count, Ms, TaskError, TaskId
-from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_retry_ms
+from quorate.scheduling.policy.retry import next_failure_handler_retry_ms, next_retry_for_outcome_ms
 
 FailureType = Literal["handler_error", "timeout", "peer_lost", "resources", "dependency", "poison", "deadline"]
 RecoveryAction = Literal["retry", "fail", "hold", "failure_handler"]
@@ -105,9 +105,8 @@ def _default_delay_ms(context: FailureContext) -> int | None:
     if context.in_failure_handler:
         backoff_ms = next_failure_handler_retry_ms(context.task, context.failures, context.error)
         return context.delay_ms if context.retry_override == "retry" and backoff_ms is not None else backoff_ms
-    if context.retry_override == "retry":
-        return context.delay_ms if context.retry is not None and context.failures <= context.retry.max else None
-    return next_retry_ms(context.retry, context.task, context.failures, context.error)
+    failed = Failed(context.error, retry_override=context.retry_override, delay_ms=context.delay_ms)
+    return next_retry_for_outcome_ms(context.retry, context.task, context.failures, failed)
 
 
 def classify(error: TaskError) -> FailureType:
