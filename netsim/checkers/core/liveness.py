@@ -4,13 +4,16 @@ The runner advances the simulation until every liveness condition holds, for at 
 the final checks.
 """
 
-from quorate.netsim.checkers.core.checker import Checker
+from collections.abc import Mapping
+
+from quorate.consensus.protocol.events import TaskEvent
+from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.world import World
-from quorate.scheduling.model.history import HistoryRow
+from quorate.scheduling.model.history import HistoryRow, ShareId
 from quorate.scheduling.model.hlc import wall_ms_of
-from quorate.scheduling.model.task import TERMINAL_STATES, Task
+from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
 SETTLE_WITHIN_S = 60.0
 """Virtual seconds that the cluster may take to settle after the last fault ends."""
@@ -79,7 +82,17 @@ class TasksFinish(Checker):
         return ""
 
 
-class HistoriesEqual(Checker):
+class HistoriesEqual(TaskEventChecker):
+    _expired_at_submission: dict[TaskId, Mapping[ShareId, int]] = {}
+    """For each task with a key, the `end_seq` up to which each share had expired early when the task was accepted."""
+
+    def on_task_event(self, event: TaskEvent) -> None:
+        if event.kind == "submitted" and event.record.key:
+            # The peer that emitted the event may have crashed, and the one being checked may lag behind.
+            machines = [host.peer.machine for host in self.world.hosts.values() if host.peer is not None]
+            newest = max(machines, key=lambda machine: machine.index)
+            self._expired_at_submission[event.task] = newest.history_floor().end_seqs
+
     def outstanding(self) -> str:
         for host in self.world.live():
             if not host.live_peer.replica.history_complete:
@@ -89,7 +102,8 @@ class HistoriesEqual(Checker):
     def end(self) -> None:
         """Check that all peers store identical records of finished tasks, with no idempotency key used twice.
 
-        A key may be used again once the retention period of its earlier task has passed.
+        A key may be used again once the retention period of its earlier task has passed, or once a full history has
+        expired that task. In the `retention` profile, `RetentionKept` checks that the cluster reports such an expiry.
         """
         super().end()
         first_rows: dict[int, HistoryRow] = {}
@@ -119,6 +133,9 @@ class HistoriesEqual(Checker):
                     keys[row.namespace, row.key] = row
 
     def _check_key(self, earlier: Task, row: Task, retention_ms: int) -> None:
+        expired = self._expired_at_submission.get(row.id, {})
+        if earlier.end_seq <= expired.get((earlier.is_failure, earlier.namespace), 0):
+            return
         lifetime_ms = wall_ms_of(row.ended_stamp) - wall_ms_of(row.submitted_stamp)
         age_ms = row.ended_age - lifetime_ms - earlier.ended_age
         if earlier.id != row.id and age_ms < retention_ms:
