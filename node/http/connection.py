@@ -180,7 +180,7 @@ class HttpConnection(web.RequestHandler):
             raise head_too_large(self._limits)
 
     def mark_established(self) -> None:
-        """Record that the client has sent a complete request or has authenticated, which lifts its deadline."""
+        """Record that the connection is no longer pending, which lifts its deadline."""
         self._limiter.mark_established(self.slot)
 
     def certificate(self) -> dict[str, Any] | None:

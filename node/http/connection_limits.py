@@ -1,7 +1,7 @@
 """Limits the number of HTTP connections and chooses which to evict.
 
-A connection is pending until it completes a request or authenticates. Pending connections have a short deadline and a
-per-address limit.
+A connection is pending until it completes a request, authenticates, or has to wait for the peer to replay its log.
+Pending connections have a short deadline and a per-address limit.
 
 Invariants:
 - A new connection evicts the oldest pending or idle connection, never an active one. Clients that only hold connections
@@ -86,7 +86,7 @@ class ConnectionLimiter:
         return next(iter(self._pending), None) or next(iter(self._idle), None)
 
     def mark_established(self, slot: ConnectionSlot) -> None:
-        """Exempt a connection from the stricter limits on new connections, now that it has sent a complete request."""
+        """Exempt a connection from the stricter limits on pending connections."""
         if slot in self._pending:
             self.release(slot)
             self._busy.add(slot)

@@ -353,7 +353,7 @@ class HttpServer:
             allowed = DIAGNOSTIC_OPERATIONS if self._service.peer.replica.superseded else QUARANTINE_OPERATIONS
             if route.endpoint.name not in allowed:
                 raise problem_from_outcome(refusal)
-        # A complete request must not get status 408 for the time that it waits for this peer.
+        # A request that is complete by now must not get status 408 for the time that it waits for this peer.
         if principal != ANONYMOUS or request.raw.content.is_eof():
             request.connection.mark_established()
         permit = self._service.admission.admit_request(route.endpoint)
