@@ -13,7 +13,6 @@ import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.protocol.members import RaftConfig
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLog
 from quorate.netsim.checkers.core.invariant import CheckTrigger
@@ -25,14 +24,9 @@ class FlushedMajority(Checker):
     trigger = CheckTrigger.STATE_CHANGE
 
     _highest: int = FIRST_INDEX
-    _configs: dict[str, RaftConfig] = {}
-    """The membership configuration of each peer at its previous check."""
 
     def step(self, host: SimHost) -> None:
         index = self.progress.current.commit
-        config = host.live_peer.raft.config
-        before = self._configs.get(host.id, config)
-        self._configs[host.id] = config
         if index <= self._highest:
             return
         self._highest = index
@@ -43,7 +37,10 @@ class FlushedMajority(Checker):
         holders = {
             peer for peer, log in self.logs.items() if log.holds(index, term) or log.held_before_wipe(index, term)
         }
-        # A leader may commit an entry and change the configuration in the same step.
+        # A leader may commit an entry, and append a new configuration before it reports that commit. Each change adds
+        # or removes one voter, so the majorities of both configurations overlap (Raft thesis, section 4.1).
+        config = host.live_peer.raft.config
+        before = host.live_peer.raft.log.config_at(index)
         if not any(len(voters & holders) > len(voters) / 2 for voters in (config.voters.keys(), before.voters.keys())):
             raise self.violation(
                 f"peer {host.id} reports log entry {index} of term {term} as committed, but a majority of the voters "
