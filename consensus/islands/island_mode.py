@@ -6,7 +6,8 @@ Invariants:
 
 - A peer enters island mode after `island_after_s` without a quorum, unless the peers it can reach could elect a leader.
   It then treats its session as expired and notifies all running handlers.
-- Offline attempts start only in island mode, which ends as soon as a leader or a majority of voters is reachable.
+- Offline attempts start only in island mode, which ends as soon as the peer hears from a leader, or within
+  `HEARTBEAT_S` after it finds a majority of voters reachable.
 - An outbox task runs only on the peer that accepted it. Among its tasks with one idempotency key, only one runs.
 - Two peers belong to the same island only if each has recently heard the other. A one-way link does not count.
 - A restarted peer enters island mode only after it has applied the entries that it knew to be committed.

@@ -83,16 +83,14 @@ class IslandRunsOnce(Checker):
     """For each peer, the boot ID and idempotency key of the tasks that it has started in its current partition."""
 
     def step(self, host: SimHost) -> None:
-        for started_at, start in self.unread(self.world.offline_attempts):
-            self._check(started_at, start)
+        for _, start in self.unread(self.world.offline_attempts):
+            self._check(start)
         if not host.live_peer.island.active:
             self._started.pop(host.id, None)
 
-    def _check(self, started_at: float, start: StartedAttempt) -> None:
+    def _check(self, start: StartedAttempt) -> None:
         peer = self.world.running(start.peer)
-        # A negative value means that the peer has stopped, or has heard from a leader since the attempt started.
-        isolated_s = -1.0 if peer is None else peer.isolated_s - (self.world.now - started_at)
-        if 0.0 <= isolated_s < MIN_ISOLATION_S:
+        if start.isolated_s < MIN_ISOLATION_S:
             raise self.violation(
                 f"peer {start.peer} started task {start.attempt.task} without an assignment from the leader, but it "
                 "had not been cut off from the quorum for long enough to do so"

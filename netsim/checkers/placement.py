@@ -147,7 +147,7 @@ class RolloutsEnforced(LedgerChecker):
         self._allowed[event.task, event.fence] = expected & available
 
     def end(self) -> None:
-        for peer, _, attempt, _ in self.world.started_attempts:
+        for peer, _, attempt, *_ in self.world.started_attempts:
             expected = self._allowed.get((attempt.task, attempt.fence))
             if expected is not None and attempt.version not in expected:
                 raise self.violation(

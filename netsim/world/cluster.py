@@ -534,7 +534,8 @@ class SimProcess:
     def on_start(self, attempt: Attempt) -> None:
         world = self.world
         host = self.host
-        start = StartedAttempt(host.id, host.boot_id, attempt, host.has_lease)
+        isolated_s = 0.0 if attempt.fence else host.live_peer.isolated_s
+        start = StartedAttempt(host.id, host.boot_id, attempt, host.has_lease, isolated_s)
         if attempt.fence:
             world.started_attempts.append(start)
         else:

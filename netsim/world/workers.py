@@ -64,6 +64,8 @@ class StartedAttempt(NamedTuple):
 
     It is recorded at that moment because the session may expire before the checkers run.
     """
+    isolated_s: float
+    """How long the peer had been without a quorum at that moment, or 0 if the cluster granted the attempt."""
 
 
 class FinishedAttempt(NamedTuple):

@@ -1,0 +1,119 @@
+# Peer d starts a task without a quorum while it is a candidate, and wins the election before the checkers run.
+name: islands 918545945
+seed: 918545945
+seconds: 12.6
+conditions: {peers: 4, step_delay_s: 0.0032, snapshot_entries: 329, keep_entries: 99, segment_bytes: 42846, large_share: 0.3}
+faults:
+  - {at: 1.9903, do: partition, on: [b], for_s: 6.335}
+  - {at: 3.0617, do: partition, on: [leader], for_s: 8.813}
+  - {at: 5.5377, do: partial, on: [d], to: [a], for_s: 6.167}
+operations:
+  - {at: 0.3157, do: submit, via: c, key: k1, flow: {type: task, run_s: 0.1645, failures: 4}}
+  - {at: 0.6977, do: read, via: d}
+  - {at: 0.8169, do: get, via: b, key: k1}
+  - {at: 0.8188, do: submit, via: d, key: k2, flow: {type: task, run_s: 0.1711, needs_success: true, namespace: tenant-3, priority: 10}}
+  - {at: 1.1574, do: list, via: d}
+  - {at: 1.4597, do: submit, via: d, key: k3, flow: {type: task, run_s: 0.1377, failures: 3, needs_success: true, namespace: tenant-1, priority: 20}}
+  - {at: 1.5797, do: cancel, via: a, key: k2}
+  - {at: 1.895, do: submit, via: d, key: k4, flow: {type: task, run_s: 0.1011, needs_success: true, namespace: tenant-3, priority: 20}}
+  - {at: 2.3816, do: read, via: d}
+  - {at: 2.9632, do: submit, via: b, key: k5, flow: {type: task, run_s: 0.0259, namespace: tenant-3, priority: 10}}
+  - {at: 3.5429, do: read, via: b}
+  - {at: 4.0954, do: submit, via: c, key: k6, flow: {type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.174}, {type: parallel, parts: [{type: task, run_s: 0.0334, failures: 4, priority: 10}]}, {type: task, run_s: 0.143, needs_success: true, priority: 20}]}, {type: task, run_s: 0.0145, needs_success: true, priority: 20}, {type: task, run_s: 0.0809, failures: 2, needs_success: true, priority: 20}]}}
+  - {at: 4.3511, do: submit, via: d, key: k7, flow: {type: task, run_s: 0.1172, failures: 3, namespace: tenant-3}}
+  - {at: 4.7707, do: get, via: a, key: k2}
+  - {at: 5.2761, do: submit, via: d, key: k8, flow: {type: parallel, parts: [{type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.1455, namespace: tenant-1}, {type: task, run_s: 0.0761, namespace: tenant-1, priority: 10}, {type: task, run_s: 0.1413, needs_success: true, namespace: tenant-1, priority: 10}]}, {type: task, run_s: 0.081, needs_success: true, namespace: tenant-1}]}, {type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.1072, needs_success: true, namespace: tenant-1, priority: 20}, {type: task, run_s: 0.1376, namespace: tenant-1, priority: 20}]}]}]}}
+  - {at: 5.2761, do: submit, via: a, key: k8, flow: {type: parallel, parts: [{type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.1455, namespace: tenant-1}, {type: task, run_s: 0.0761, namespace: tenant-1, priority: 10}, {type: task, run_s: 0.1413, needs_success: true, namespace: tenant-1, priority: 10}]}, {type: task, run_s: 0.081, needs_success: true, namespace: tenant-1}]}, {type: parallel, parts: [{type: sequence, parts: [{type: task, run_s: 0.1072, needs_success: true, namespace: tenant-1, priority: 20}, {type: task, run_s: 0.1376, namespace: tenant-1, priority: 20}]}]}]}}
+  - {at: 5.9487, do: get, via: c, key: k2}
+  - {at: 6.1966, do: submit, via: d, key: k9, flow: {type: task, run_s: 0.0976}}
+  - {at: 6.6854, do: read, via: d}
+  - {at: 6.8377, do: submit, via: b, key: k10, flow: {type: task, run_s: 0.0898, priority: 10}}
+  - {at: 7.0648, do: get, via: c, key: k4}
+  - {at: 7.0688, do: read, via: c}
+  - {at: 7.2942, do: read, via: c}
+  - {at: 7.7348, do: submit, via: a, key: k11, flow: {type: task, run_s: 0.1841, priority: 20}}
+  - {at: 7.778, do: submit, via: c, key: k12, flow: {type: task, run_s: 0.1331, failures: 4, namespace: tenant-3}}
+  - {at: 8.301, do: submit, via: a, key: k13, flow: {type: task, run_s: 0.1142, failures: 5, namespace: tenant-1, priority: 10}}
+  - {at: 8.6822, do: cancel, via: c, key: k5}
+  - {at: 9.1371, do: submit, via: a, key: k14, flow: {type: task, run_s: 0.1079, namespace: tenant-3, priority: 10}}
+  - {at: 9.5274, do: submit, via: c, key: k15, flow: {type: task, run_s: 0.019, failures: 5, namespace: tenant-2, priority: 20}}
+  - {at: 9.5898, do: list, via: d}
+  - {at: 9.6964, do: submit, via: c, key: k16, flow: {type: task, run_s: 0.1199, namespace: tenant-1, priority: 20}}
+  - {at: 9.736, do: submit, via: b, key: k17, flow: {type: task, run_s: 0.1818, namespace: tenant-2, priority: 10}}
+  - {at: 10.1966, do: read, via: c}
+  - {at: 10.6955, do: read, via: d}
+  - {at: 11.2158, do: get, via: a, key: k14}
+  - {at: 11.7597, do: read, via: b}
+  - {at: 12.001, do: read, via: d}
+  - {at: 12.0892, do: submit, via: a, key: k18, flow: {type: sequence, parts: [{type: sequence, parts: [{type: task, run_s: 0.0511, namespace: tenant-2}, {type: sequence, parts: [{type: task, run_s: 0.0738, failures: 1, namespace: tenant-2}, {type: task, run_s: 0.1967, namespace: tenant-2, priority: 20}]}]}]}}
+  - {at: 12.4523, do: submit, via: a, key: k19, flow: {type: task, run_s: 0.0216, failures: 1, needs_success: true}}
+  - {at: 12.4523, do: submit, via: b, key: k19, flow: {type: task, run_s: 0.0216, failures: 1, needs_success: true}}
+  - {at: 0.5832, do: submit_outbox, via: b, key: outbox0, params: {type: outbox, run_s: 0.37, failures: 1, on_partition: continue}}
+  - {at: 0.5832, do: submit_outbox, via: d, key: outbox0, params: {type: outbox, run_s: 0.37, failures: 1, on_partition: continue}}
+  - {at: 1.0466, do: submit_outbox, via: b, key: outbox1, params: {type: outbox, run_s: 0.273, run_offline: false, on_conflict: keep_first, on_partition: finish}}
+  - {at: 1.4379, do: submit_outbox, via: d, key: outbox2, params: {type: outbox, run_s: 0.256, on_conflict: compensate}}
+  - {at: 1.7498, do: submit_outbox, via: a, key: outbox3, params: {type: outbox, run_s: 0.799, on_conflict: keep_latest}}
+  - {at: 1.7498, do: submit_outbox, via: c, key: outbox3, params: {type: outbox, run_s: 0.799, on_conflict: keep_latest}}
+  - {at: 1.8623, do: submit_outbox, via: a, key: outbox4, params: {type: outbox, run_s: 0.403, on_conflict: merge}}
+  - {at: 1.869, do: submit_outbox, via: b, key: outbox5, params: {type: outbox, run_s: 0.131, on_partition: continue}}
+  - {at: 1.8955, do: submit_outbox, via: a, key: outbox6, params: {type: outbox, run_s: 0.163, on_conflict: keep_first, on_partition: finish}}
+  - {at: 1.8955, do: submit_outbox, via: b, key: outbox6, params: {type: outbox, run_s: 0.163, on_conflict: keep_first, on_partition: finish}}
+  - {at: 1.8955, do: submit_outbox, via: c, key: outbox6, params: {type: outbox, run_s: 0.163, on_conflict: keep_first, on_partition: finish}}
+  - {at: 2.0617, do: submit_outbox, via: d, key: outbox7, params: {type: outbox, run_s: 3.854, on_conflict: compensate, on_partition: continue}}
+  - {at: 2.3554, do: submit_outbox, via: d, key: outbox8, params: {type: outbox, run_s: 0.777, failures: 2, on_conflict: keep_latest}}
+  - {at: 2.3554, do: submit_outbox, via: a, key: outbox8, params: {type: outbox, run_s: 0.777, failures: 2, on_conflict: keep_latest}}
+  - {at: 2.3554, do: submit_outbox, via: c, key: outbox8, params: {type: outbox, run_s: 0.777, failures: 2, on_conflict: keep_latest}}
+  - {at: 2.7241, do: submit_outbox, via: a, key: outbox9, params: {type: outbox, run_s: 0.641, run_offline: false, on_conflict: merge}}
+  - {at: 2.7241, do: submit_outbox, via: a, key: outbox9, params: {type: outbox, run_s: 0.641, run_offline: false, on_conflict: merge}}
+  - {at: 3.1722, do: submit_outbox, via: a, key: outbox10, params: {type: outbox, run_s: 4.814, failures: 1, on_partition: finish}}
+  - {at: 3.1722, do: submit_outbox, via: b, key: outbox10, params: {type: outbox, run_s: 4.814, failures: 1, on_partition: finish}}
+  - {at: 3.3182, do: submit_outbox, via: d, key: outbox11, params: {type: outbox, run_s: 0.208, on_conflict: keep_first, on_partition: finish}}
+  - {at: 3.3182, do: submit_outbox, via: b, key: outbox11, params: {type: outbox, run_s: 0.208, on_conflict: keep_first, on_partition: finish}}
+  - {at: 3.5106, do: submit_outbox, via: c, key: outbox12, params: {type: outbox, run_s: 3.405, failures: 2, on_conflict: compensate, on_partition: finish}}
+  - {at: 3.5106, do: submit_outbox, via: b, key: outbox12, params: {type: outbox, run_s: 3.405, failures: 2, on_conflict: compensate, on_partition: finish}}
+  - {at: 3.6779, do: submit_outbox, via: b, key: outbox13, params: {type: outbox, run_s: 3.276, on_conflict: keep_latest}}
+  - {at: 3.8496, do: submit_outbox, via: b, key: outbox14, params: {type: outbox, run_s: 0.913, on_conflict: merge}}
+  - {at: 3.9058, do: submit_outbox, via: a, key: outbox15, params: {type: outbox, run_s: 0.725, on_partition: finish}}
+  - {at: 4.3072, do: submit_outbox, via: c, key: outbox16, params: {type: outbox, run_s: 0.805, run_offline: false, on_conflict: keep_first}}
+  - {at: 4.7298, do: submit_outbox, via: a, key: outbox17, params: {type: outbox, run_s: 0.512, on_conflict: compensate, on_partition: continue}}
+  - {at: 5.0719, do: submit_outbox, via: a, key: outbox18, params: {type: outbox, run_s: 0.18, run_offline: false, on_conflict: keep_latest, on_partition: continue}}
+  - {at: 5.4851, do: submit_outbox, via: c, key: outbox19, params: {type: outbox, run_s: 0.881, on_conflict: merge, on_partition: continue}}
+  - {at: 5.967, do: submit_outbox, via: b, key: outbox20, params: {type: outbox, run_s: 0.503, run_offline: false, on_partition: continue}}
+  - {at: 6.3099, do: submit_outbox, via: b, key: outbox21, params: {type: outbox, run_s: 0.611, on_conflict: keep_first, on_partition: finish}}
+  - {at: 6.4386, do: submit_outbox, via: b, key: outbox22, params: {type: outbox, run_s: 0.638, on_conflict: compensate, on_partition: continue}}
+  - {at: 6.4386, do: submit_outbox, via: b, key: outbox22, params: {type: outbox, run_s: 0.638, on_conflict: compensate, on_partition: continue}}
+  - {at: 6.7493, do: submit_outbox, via: b, key: outbox23, params: {type: outbox, run_s: 0.953, on_conflict: keep_latest, on_partition: finish}}
+  - {at: 7.1707, do: submit_outbox, via: b, key: outbox24, params: {type: outbox, run_s: 0.578, on_conflict: merge}}
+  - {at: 7.3818, do: submit_outbox, via: d, key: outbox25, params: {type: outbox, run_s: 2.27, on_partition: finish}}
+  - {at: 7.3818, do: submit_outbox, via: c, key: outbox25, params: {type: outbox, run_s: 2.27, on_partition: finish}}
+  - {at: 7.3818, do: submit_outbox, via: b, key: outbox25, params: {type: outbox, run_s: 2.27, on_partition: finish}}
+  - {at: 7.7636, do: submit_outbox, via: a, key: outbox26, params: {type: outbox, run_s: 0.84, on_conflict: keep_first, on_partition: finish}}
+  - {at: 8.2419, do: submit_outbox, via: c, key: outbox27, params: {type: outbox, run_s: 0.857, on_conflict: compensate, on_partition: continue}}
+  - {at: 8.3199, do: submit_outbox, via: a, key: outbox28, params: {type: outbox, run_s: 0.816, on_conflict: keep_latest}}
+  - {at: 8.4206, do: submit_outbox, via: a, key: outbox29, params: {type: outbox, run_s: 0.52, run_offline: false, on_conflict: merge}}
+  - {at: 8.8902, do: submit_outbox, via: c, key: outbox30, params: {type: outbox, run_s: 2.412, on_partition: finish}}
+  - {at: 9.1256, do: submit_outbox, via: c, key: outbox31, params: {type: outbox, run_s: 0.633, on_conflict: keep_first, on_partition: finish}}
+  - {at: 9.5611, do: submit_outbox, via: a, key: outbox32, params: {type: outbox, run_s: 0.147, on_conflict: compensate}}
+  - {at: 9.5611, do: submit_outbox, via: d, key: outbox32, params: {type: outbox, run_s: 0.147, on_conflict: compensate}}
+  - {at: 9.5726, do: submit_outbox, via: c, key: outbox33, params: {type: outbox, run_s: 0.43, on_conflict: keep_latest, on_partition: continue}}
+  - {at: 9.5726, do: submit_outbox, via: a, key: outbox33, params: {type: outbox, run_s: 0.43, on_conflict: keep_latest, on_partition: continue}}
+  - {at: 9.5726, do: submit_outbox, via: b, key: outbox33, params: {type: outbox, run_s: 0.43, on_conflict: keep_latest, on_partition: continue}}
+  - {at: 9.6477, do: submit_outbox, via: a, key: outbox34, params: {type: outbox, run_s: 0.623, on_conflict: merge, on_partition: finish}}
+  - {at: 9.7732, do: submit_outbox, via: a, key: outbox35, params: {type: outbox, run_s: 2.602, run_offline: false}}
+  - {at: 10.195, do: submit_outbox, via: c, key: outbox36, params: {type: outbox, run_s: 3.403, on_conflict: keep_first, on_partition: finish}}
+  - {at: 10.195, do: submit_outbox, via: a, key: outbox36, params: {type: outbox, run_s: 3.403, on_conflict: keep_first, on_partition: finish}}
+  - {at: 10.207, do: submit_outbox, via: a, key: outbox37, params: {type: outbox, run_s: 0.907, run_offline: false, on_conflict: compensate}}
+  - {at: 10.207, do: submit_outbox, via: a, key: outbox37, params: {type: outbox, run_s: 0.907, run_offline: false, on_conflict: compensate}}
+  - {at: 10.207, do: submit_outbox, via: d, key: outbox37, params: {type: outbox, run_s: 0.907, run_offline: false, on_conflict: compensate}}
+  - {at: 10.2466, do: submit_outbox, via: d, key: outbox38, params: {type: outbox, run_s: 4.541, on_conflict: keep_latest, on_partition: finish}}
+  - {at: 10.2466, do: submit_outbox, via: a, key: outbox38, params: {type: outbox, run_s: 4.541, on_conflict: keep_latest, on_partition: finish}}
+  - {at: 10.2466, do: submit_outbox, via: b, key: outbox38, params: {type: outbox, run_s: 4.541, on_conflict: keep_latest, on_partition: finish}}
+  - {at: 10.5397, do: submit_outbox, via: b, key: outbox39, params: {type: outbox, run_s: 0.063, on_conflict: merge}}
+  - {at: 10.9426, do: submit_outbox, via: d, key: outbox40, params: {type: outbox, run_s: 0.635}}
+  - {at: 11.1977, do: submit_outbox, via: a, key: outbox41, params: {type: outbox, run_s: 0.939, run_offline: false, on_conflict: keep_first, on_partition: continue}}
+  - {at: 11.5856, do: submit_outbox, via: c, key: outbox42, params: {type: outbox, run_s: 2.25, on_conflict: compensate, on_partition: continue}}
+  - {at: 11.7983, do: submit_outbox, via: d, key: outbox43, params: {type: outbox, run_s: 0.683, on_conflict: keep_latest, on_partition: finish}}
+  - {at: 12.1784, do: submit_outbox, via: d, key: outbox44, params: {type: outbox, run_s: 4.562, on_conflict: merge}}
+  - {at: 12.4357, do: submit_outbox, via: a, key: outbox45, params: {type: outbox, run_s: 4.392, on_partition: finish}}
+  - {at: 12.4646, do: submit_outbox, via: d, key: outbox46, params: {type: outbox, run_s: 0.861, on_conflict: keep_first, on_partition: finish}}
+  - {at: 12.4646, do: submit_outbox, via: c, key: outbox46, params: {type: outbox, run_s: 0.861, on_conflict: keep_first, on_partition: finish}}
