@@ -193,7 +193,8 @@ class SimDisk:
     def _report_partial_batch(self, done: Sequence[DiskOp]) -> None:
         """Tell the flush listeners which operations of an interrupted batch became durable.
 
-        These are the operations up to the last point at which every written file had been synced.
+        These are the operations up to the last point at which every written file had been synced, and any later renames
+        of synced files, which this disk never undoes.
         """
         cached: set[str] = set()
         durable = 0
@@ -203,8 +204,9 @@ class SimDisk:
             elif isinstance(op, Sync):
                 cached.discard(op.name)
                 durable = durable if cached else count
+        renames = [op for op in done[durable:] if isinstance(op, Rename) and op.old not in cached]
         for listener in self.flush_listeners:
-            listener(done[:durable])
+            listener([*done[:durable], *renames])
 
     def _execute(self, op: DiskOp) -> None:
         match op:

@@ -1,4 +1,4 @@
-"""Tests for the check that a majority has flushed each committed entry while the voters change."""
+"""Tests for the checks that committed and flushed entries are on the disks."""
 
 from pathlib import Path
 
@@ -21,3 +21,7 @@ def test_entry_after_a_promotion_needs_the_new_majority(monkeypatch: pytest.Monk
     commit_without_quorum(monkeypatch)
 
     assert "a majority of the voters (a, b) has not flushed it" in str(play(load_scenario(SCENARIO)).violation)
+
+
+def test_snapshot_that_was_renamed_in_an_interrupted_batch_counts_as_flushed() -> None:
+    assert play(load_scenario(Path(__file__).with_name("power_loss_after_rename.yaml"))).violation is None
