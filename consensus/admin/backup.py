@@ -2,7 +2,8 @@
 
 Invariants:
 
-- A backup contains everything that this peer had applied when the backup was requested.
+- A backup contains everything that this peer had applied when the backup was requested. The exception is a row
+  that leaves the history before it is streamed, as the row of a retried task does.
 - A backup fails if it cannot read a blob that the state in its snapshot uses, unless the cluster has lost that blob.
 """
 

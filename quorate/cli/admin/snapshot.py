@@ -122,7 +122,8 @@ def save(connection: CliConnection, file: Path) -> None:
 
     The backup contains all acknowledged tasks, schedules, key-value entries, settings and history. FILE is created or
     replaced only after the backup is complete and verified. Only its owner can read it (mode 0600). In a sharded
-    cluster, a backup covers one shard, which you select with --shard.
+    cluster, a backup covers one shard, which you select with --shard. A failed task that is retried during the backup
+    can be missing from it.
 
     If the cluster has lost large values, the backup contains everything else, and a warning lists the affected tasks.
     Such a backup never replaces an existing FILE, which may have the only copy of those values. It is then saved as
