@@ -300,6 +300,8 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
     upto_end: Count
     lost_to: Count = 0
     """The number up to which the sender has given up on tasks that no peer has, if the page can lack any of them."""
+    index: Index = 0
+    """The log index that the receiver must apply first, because the page lacks the rows deleted up to there."""
 
 
 PeerNames = Annotated[tuple[PeerName, ...], Meta(max_length=MAX_MEMBERS)]

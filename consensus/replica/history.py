@@ -7,6 +7,8 @@ Invariants:
 - The peer stops applying log entries while the unwritten rows are too many, too large or too old.
 - After a restart or snapshot install, rows are rewritten from the state and older rows are fetched from another peer.
   Until then, requests that need the full history wait.
+- A fetched history is complete only when this peer has applied as much of the log as the sender. A retry deletes the
+  row of a failed task, so a peer that has not applied that retry would report that the task does not exist.
 - If no peer has some rows, every peer that gives up on them counts them in `lost_rows`.
 """
 
@@ -34,7 +36,7 @@ MAX_UNWRITTEN_MS = 7_500
 WRITE_GRACE_S = 5.0
 """How much longer than a log flush a history write may take, because no request waits for it."""
 REQUEST_RETRY_S = 1.0
-BACKLOG_POLL_S = 0.05
+POLL_S = 0.05
 INCOMPLETE_TTL_S = 30.0
 """How long a peer's report of an incomplete history stays valid."""
 
@@ -91,7 +93,7 @@ class HistoryBackfill:
         self._hit = replica.ports.failpoints.hit
         self._now = replica.ports.clock.monotonic
         self.complete = False
-        """Whether the local history has no missing rows."""
+        """Whether the local history has no missing rows, and the state has caught up with the fetched ones."""
         self.vanished: dict[TaskId, None] = {}
         """The awaited tasks that a snapshot has ended. Those that the complete history lacks have been purged."""
         self.lost_rows = 0
@@ -101,6 +103,8 @@ class HistoryBackfill:
         self._complete_to = 0
         """The position, in order of task completion, up to which the local history contains every finished task."""
         self._target = 0
+        self._fetched_index = 0
+        """The highest log index that a fetched page reflects."""
         self._request_at = -inf
         self._last_source: PeerId | None = None
         self._incomplete_peers: dict[PeerId, float] = {}
@@ -167,8 +171,11 @@ class HistoryBackfill:
             self.lost_at = self._now()
             self._lost_to = upto_end
 
+    def _has_all_rows(self) -> bool:
+        return self._complete_to >= self._target
+
     def _check_complete(self) -> None:
-        self.complete = self._complete_to >= self._target
+        self.complete = self._has_all_rows() and self._replica.machine.index >= self._fetched_index
         if self.complete:
             vanished = self.vanished
             self.vanished = {}
@@ -223,8 +230,9 @@ class HistoryBackfill:
     def step(self, now: float) -> None:
         if self.complete or now < self._request_at:
             return
-        if self._is_backlog_full():
-            self._request_at = now + BACKLOG_POLL_S
+        if self._has_all_rows() or self._is_backlog_full():
+            self._check_complete()
+            self._request_at = now + POLL_S
             return
         self._request_at = now + REQUEST_RETRY_S
         connected = self._replica.raft.connected_peers()
@@ -239,11 +247,11 @@ class HistoryBackfill:
     def on_request(self, peer: PeerId, message: HistoryRequest) -> None:
         """Answer another peer's request for missing task history with one page of finished tasks.
 
-        Tasks are sent only if this peer's own history is complete and overlaps the requested range.
+        Tasks are sent only if this peer's own history has no gap and overlaps the requested range.
         """
         if self._history.unavailable_reason():
             return  # Reporting an incomplete history could make the peer give up on rows that this one has.
-        if not self.complete:
+        if not self._has_all_rows():
             self._replica.send(peer, HistoryReply([], 0))
             return
         upto = min(message.upto_end, self._replica.machine.end_seq)
@@ -252,7 +260,8 @@ class HistoryBackfill:
         rows = self._history.rows_between(message.after_end, upto, PAGE_BYTES)
         upto = rows[-1].end_seq if rows else upto
         lost_to = self._lost_to if self._lost_to > message.after_end else 0
-        self._replica.send(peer, HistoryReply([pack(row) for row in rows], upto, lost_to))
+        index = max(self._replica.machine.index, self._fetched_index)
+        self._replica.send(peer, HistoryReply([pack(row) for row in rows], upto, lost_to, index))
 
     def on_reply(self, peer: PeerId, message: HistoryReply) -> None:
         if self.complete:
@@ -276,6 +285,7 @@ class HistoryBackfill:
         if message.lost_to:
             self._record_loss(min(message.lost_to, message.upto_end), rows)
         self._complete_to = message.upto_end
+        self._fetched_index = max(self._fetched_index, message.index)
         self._check_complete()
         self._last_source = None
         self._request_at = -inf

@@ -1,8 +1,8 @@
 """Check the outcomes of submissions, including those with unique keys, delays and debouncing.
 
 Invariants:
-- An acknowledged task exists on every peer that has applied its log entry, including after a restart or a snapshot
-  install.
+- An acknowledged task exists on every peer that has applied its log entry, including after a snapshot install or
+  the replay that follows a restart.
 - No task of a rejected submission is ever accepted.
 - A task is accepted once, and an idempotency key maps to one task, both in the log and in responses.
 - After each log entry, at most one unfinished task has a given unique key, apart from a debounced task that waits
@@ -43,7 +43,12 @@ class TaskDurability(Checker):
         self._read_responses()
         if self.progress.current.restored:
             self._hosts_to_check.add(host.id)
-        if host.id in self._hosts_to_check and host.peer is not None and host.peer.replica.history_complete:
+        if host.id not in self._hosts_to_check or host.peer is None:
+            return
+        # After a restart, the history can be ahead of the state, and lack a task that a later entry has retried.
+        # Linearizable reads wait for that entry, and a proposal meets the retried task or a higher `lookup_floor`.
+        has_replayed = host.peer.machine.index >= host.history.readable_index()
+        if has_replayed and host.peer.replica.history_complete:
             self._hosts_to_check.discard(host.id)
             self._check_peer(host.peer)
 

@@ -32,6 +32,7 @@ class _Ports:
 
 class _State:
     def __init__(self, ends: int, tombstones: list[int]) -> None:
+        self.index = 0
         self.end_seq = ends
         self.history_shares = {(False, "n"): HistoryShare(False, "n", [HistoryBlock(3, ends, 0)])}
         self.tasks: dict[TaskId, Task] = {}
@@ -121,6 +122,16 @@ def test_history_row_fetched_from_peer_wakes_request_waiting_for_that_task() -> 
     replica.backfill.on_reply("b", HistoryReply(rows, 20))
     assert [task and task.id for task in woken] == ["t15"]
     assert replica.backfill.complete
+
+
+def test_peer_that_has_not_applied_the_index_of_a_fetched_history_still_serves_it() -> None:
+    replica = FakeReplica(ends=11, rows=10, tombstones=[])
+    page = HistoryReply([canonical(row(11))], 11, index=7)
+    replica.backfill.on_reply("b", page)
+    replica.backfill.step(0.0)
+    assert not replica.backfill.complete
+    replica.backfill.on_request("c", HistoryRequest(10, 11))
+    assert replica.sent == [page]
 
 
 def test_backfill_pauses_while_too_many_bytes_are_unwritten() -> None:

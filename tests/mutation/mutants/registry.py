@@ -336,7 +336,7 @@ _ALL = (
     Mutant(
         attempts.read_at_local_commit_index,
         "",
-        ("read_on_partitioned_follower",),
+        ("read_on_partitioned_follower", "restart_after_retry"),
         (("plain", 1),),
         checkers=[("reads_see_acknowledged", runs.LEADER_PARTITIONED)],
     ),
@@ -432,6 +432,7 @@ _ALL = (
         scenarios=("purged_task_is_slow_to_stop",),
         checkers=[("erasure_completes", SCRIPTED)],
     ),
+    Mutant(retention.trust_history_from_a_later_index, "", ("retry_during_history_backfill",)),
     Mutant(retention.give_up_on_history_silently, "", ("every_history_is_deleted",)),
     Mutant(retention.complete_snapshot_before_history_flush, "", ("power_loss_while_history_is_unwritten",)),
     Mutant(handlers.omit_dependency_results, "", (), (("plain", 0),), checkers=[("valid_start", runs.QUIET)]),

@@ -67,6 +67,16 @@ def backfill_only_tasks(patch: Patcher) -> None:
     patch.setattr(HistoryBackfill, "on_reply", without_records)
 
 
+def trust_history_from_a_later_index(patch: Patcher) -> None:
+    """Treat a fetched history as complete before this peer has applied the retries that deleted rows from it."""
+    on_reply = HistoryBackfill.on_reply
+
+    def without_index(self: HistoryBackfill, peer: str, message: HistoryReply) -> None:
+        on_reply(self, peer, replace(message, index=0))
+
+    patch.setattr(HistoryBackfill, "on_reply", without_index)
+
+
 def give_up_on_history_silently(patch: Patcher) -> None:
     """Continue without the rows that no peer has, and do not count them."""
     patch.setattr(HistoryBackfill, "_record_loss", always(None))

@@ -1,14 +1,15 @@
 """Scenarios for attempts, leases, dependencies, idempotency keys and reads."""
 
+from msgspec import json
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.protocol.commands import Cancel, MakeReady, PurgeTasks
-from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply
+from quorate.consensus.protocol.messages import AppendEntries, Forward, HistoryReply, HistoryRequest
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.checkers.streams import SAMPLE_EVERY
 from quorate.netsim.runner.play import run_until_tombstones_deleted
-from quorate.netsim.world.workers import HANDLER
+from quorate.netsim.world.workers import HANDLER, HandlerBehavior
 from quorate.scheduling.model.task import NewTask, Retry, State, Succeeded, Task, TaskId
 from tests.mutation.patch import Patch
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
@@ -423,14 +424,97 @@ def read_during_history_backfill() -> None:
     cluster.world.kill(lost)
     cluster.host(lost).history.wipe()
     cluster.world.start(lost)
-    visible: list[bool] = []
-    peer = cluster.peer(lost)
-    peer.read(peer.now() + 10.0, lambda index: visible.append(index is None or peer.find(reply.task) is not None))
-    cluster.world.wake(lost)
+    visible = _start_read(cluster, lost, reply.task)
     cluster.run(2.0)
     interceptor.rule = pass_through
     cluster.run_until(lambda: bool(visible), 10.1, "the read is answered")
     require(visible == [True], "linearizable_reads", f"a read on {lost} missed finished task {reply.task}")
+    cluster.finish()
+
+
+def _move_failure_to_history(cluster: ScenarioCluster) -> TaskId:
+    """Fail a task, and run until every peer has a snapshot that lacks it."""
+    leader = cluster.leader()
+    task = replace(cluster.new_task(leader), args=json.encode(HandlerBehavior(3.0, 1)), retry=None)
+    cluster.submit(leader, [task])
+    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the task fails")
+    run_until_tombstones_deleted(cluster.world)
+    for peer in cluster.ids:
+        cluster.peer(peer).raft.compaction.request_snapshot()
+    cluster.run(1.0)
+    return task.id
+
+
+def _retry(cluster: ScenarioCluster, task: TaskId) -> None:
+    leader = cluster.peer(cluster.leader())
+    reply = ReplyRecorder()
+    leader.retry(task, leader.now() + 5.0, reply)
+    cluster.world.wake(leader.id)
+    cluster.run_until(reply.answered, 5.0, "the retry is answered")
+    require(task in leader.machine.tasks, SETUP, "the task runs again")
+
+
+def _start_read(cluster: ScenarioCluster, peer_id: PeerId, task: TaskId) -> list[bool]:
+    """Start a linearizable read, and return a list that receives whether it has found the task."""
+    visible: list[bool] = []
+    peer = cluster.peer(peer_id)
+    peer.read(peer.now() + 10.0, lambda index: visible.append(index is not None and peer.find(task) is not None))
+    cluster.world.wake(peer_id)
+    return visible
+
+
+def retry_during_history_backfill() -> None:
+    """Retry a failed task while a read waits for a peer's history, which then arrives before the retry does."""
+    cluster = ScenarioCluster(84)
+    task = _move_failure_to_history(cluster)
+    lost = cluster.others(cluster.leader())[0]
+    interceptor = MessageInterceptor(cluster.world)
+    dropped: set[type] = {HistoryRequest}
+    interceptor.rule = lambda source, target, message: (
+        None if lost in (source, target) and type(message) in dropped else message
+    )
+    cluster.world.kill(lost)
+    cluster.host(lost).history.wipe()
+    cluster.world.start(lost)
+    visible = _start_read(cluster, lost, task)
+    cluster.run(1.5)
+    dropped.add(AppendEntries)
+    _retry(cluster, task)
+    dropped.remove(HistoryRequest)
+    cluster.run(1.5)
+    dropped.clear()
+    cluster.run_until(lambda: bool(visible), 10.1, "the read is answered")
+    require(visible == [True], "linearizable_reads", f"a read on {lost} missed retried task {task}")
+    cluster.finish()
+
+
+def restart_after_retry() -> None:
+    """Restart a peer whose history lacks a retried task, from an older snapshot. A read must wait for the replay."""
+    cluster = ScenarioCluster(84)
+    task = _move_failure_to_history(cluster)
+    follower = cluster.others(cluster.leader())[0]
+    last_index = cluster.peer(follower).raft.last_index
+    interceptor = MessageInterceptor(cluster.world)
+    # With a later entry, the follower would store that the retry is committed, and replay it at once.
+    interceptor.rule = lambda _source, target, message: (
+        replace(message, entries=message.entries[:1] if message.prev_index == last_index else [])
+        if target == follower and isinstance(message, AppendEntries)
+        else message
+    )
+    _retry(cluster, task)
+    history = cluster.host(follower).history
+    cluster.run_until(lambda: history.readable_index() > last_index, 5.0, "the row of the task is deleted")
+    cluster.world.kill(follower)
+    cluster.world.start(follower)
+    require(cluster.find(follower, task) is None, SETUP, "the history is ahead of the state")
+    interceptor.rule = lambda _source, target, message: (
+        replace(message, commit=0) if target == follower and isinstance(message, AppendEntries) else message
+    )
+    visible = _start_read(cluster, follower, task)
+    cluster.run(1.0)
+    interceptor.rule = pass_through
+    cluster.run_until(lambda: bool(visible), 10.1, "the read is answered")
+    require(visible == [True], "linearizable_reads", f"a read on {follower} missed retried task {task}")
     cluster.finish()
 
 
