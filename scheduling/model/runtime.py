@@ -14,7 +14,17 @@ from msgspec.structs import replace
 from quorate.scheduling.model.options import OwnOptions, PriorityOffset, Throttle
 from quorate.scheduling.model.published import VersionedValue
 from quorate.scheduling.model.retries import Obstacle, RetryPoint
-from quorate.scheduling.model.types import Count, FailedCalls, HlcTimestamp, Instant, Ms, Priority, TaskError, TaskId
+from quorate.scheduling.model.types import (
+    Count,
+    FailedCalls,
+    FencingToken,
+    HlcTimestamp,
+    Instant,
+    Ms,
+    Priority,
+    TaskError,
+    TaskId,
+)
 
 
 class RecoveryPlan(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -78,7 +88,7 @@ class QueuePosition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, f
     """Whether the task was moved to the front of its queue, because higher priorities kept overtaking it."""
     is_woken_by_timer: bool = False
     """Whether the task is a workflow that last became ready because its timer was due."""
-    start_rank: Count = 0
+    start_rank: FencingToken = 0
     """The fencing token with which the workflow, or the outermost one that has called the task, has started.
 
     Lower ranks go first. It is 0 until the start, and again after a restart or a retry.

@@ -8,7 +8,7 @@ from quorate.consensus.fsm.records.keys import name_submission
 from quorate.consensus.fsm.records.resources import ThrottleKey
 from quorate.consensus.fsm.records.sorted_index import Counts, LargeGroups, SortedIndex
 from quorate.scheduling.model.task import Lineage, NewTask
-from quorate.scheduling.model.types import Count, TaskId
+from quorate.scheduling.model.types import Count, FencingToken, TaskId
 
 StagingState = Literal["open", "committed", "discarded"]
 
@@ -17,7 +17,7 @@ class StagingRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """An attempt that has staged tasks in batches. The record lasts until none of them is left."""
 
     parent: TaskId
-    fence: Count
+    fence: FencingToken
     lineage: Lineage
     state: StagingState = "open"
     next_position: Count = 0
