@@ -202,7 +202,7 @@ class MessageValidator:
     def _check_history(self, _sender: PeerId, message: messages.HistoryReply) -> None:
         if message.upto_end > self._replica.machine.end_seq and not self._replica.history_complete:
             raise MalformedMessageError(f"upto_end: task number {message.upto_end} has not finished")
-        previous = 0
+        previous = message.after_end
         for data in message.rows:
             try:
                 row = decode_row(data)

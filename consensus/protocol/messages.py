@@ -291,12 +291,13 @@ class HistoryRequest(msgspec.Struct, frozen=True, array_like=True, tag="ah"):
 class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
     """A page of finished tasks, encoded as msgpack, for a peer whose task history has gaps.
 
-    Tasks are numbered in the order in which they finished. The page contains every requested task up to number
-    `upto_end`, except those whose retention period has ended. If the sender cannot help because its own history is
-    incomplete, `upto_end` is 0.
+    Tasks are numbered in the order in which they finished. The page contains every task after number `after_end` and up
+    to number `upto_end`, except those that were deleted or have expired, so it can be empty. If the sender cannot help
+    because its own history is incomplete, both numbers are 0.
     """
 
     rows: Annotated[list[bytes], Meta(max_length=MAX_ITEMS)]
+    after_end: Count
     upto_end: Count
     lost_to: Count = 0
     """The number up to which the sender has given up on tasks that no peer has, if the page can lack any of them."""

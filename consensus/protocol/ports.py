@@ -13,7 +13,7 @@ import msgspec
 
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.conversion.blobs import BlobId
-from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
+from quorate.scheduling.model.history import ArchivedRecord, HistoryPage, HistoryRow, RetentionFloor
 from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Attempt, Task, TaskId, UniqueKey
 
@@ -232,6 +232,19 @@ class WorkerPort(Protocol):
         """Signal `ctx.lost` to every running handler."""
 
 
+class HistoryView(Protocol):
+    """The history at one moment. Later writes, purges and expiry do not change it."""
+
+    def read_page(self, after_end: int, upto_end: int, limit_bytes: int) -> HistoryPage:
+        """Return a page as `HistoryPort.read_page` does. Raises OSError."""
+
+    def held_bytes(self) -> int:
+        """Return the disk space that is in use only because views are open. Closing them can briefly double it."""
+
+    def close(self) -> None:
+        """Release that space. This is idempotent."""
+
+
 class HistoryPort(Protocol):
     """The local store of finished tasks and other records, written asynchronously. `node` implements it with SQLite."""
 
@@ -286,11 +299,15 @@ class HistoryPort(Protocol):
     def advance(self, index: int) -> None:
         """Record that every task that finished up to log index `index` has been passed to `append`."""
 
-    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[HistoryRow]:
+    def read_page(self, after_end: int, upto_end: int, limit_bytes: int) -> HistoryPage:
         """Return the rows whose completion sequence number is above `after_end` and at most `upto_end`.
 
-        The rows are in that order. The list is cut off at about `limit_bytes`, but never before the first row.
+        The page ends early after about `limit_bytes`, including the rows that await their deletion. It always covers at
+        least one number of a range that is not empty.
         """
+
+    def open_view(self) -> HistoryView:
+        """Return a view of the present rows. Raises OSError."""
 
     def last_end(self) -> int:
         """Return the highest completion sequence number (`end_seq`) up to which no task is missing, or 0."""
@@ -301,8 +318,8 @@ class HistoryPort(Protocol):
         The replay restores only the tasks after `replayed_after`, so a copy of any others must be kept.
         """
 
-    def fill(self, rows: Sequence[HistoryRow]) -> None:
-        """Insert finished tasks that were missing from the local history. This is idempotent."""
+    def fill(self, page: HistoryPage) -> None:
+        """Insert rows that were missing. No number in the page's range is missing afterwards. This is idempotent."""
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
         """Delete the finished tasks whose completion sequence numbers are in these inclusive ranges.

@@ -259,7 +259,7 @@ class BlobStore:
         """Like `fetch` with `verify`, but reply as soon as the registry shows that no member has a copy."""
 
         def is_settled(blob: BlobId) -> bool:
-            return blob in self.local or self._is_unheld(blob)
+            return blob in self.local or self.is_unheld(blob)
 
         def on_verified() -> None:
             if is_settled(blob) or self._has_room(size_of(blob)):
@@ -269,7 +269,8 @@ class BlobStore:
 
         self._verify(blob, on_verified)
 
-    def _is_unheld(self, blob: BlobId) -> bool:
+    def is_unheld(self, blob: BlobId) -> bool:
+        """Return whether a blob is registered, but no member has a copy."""
         record = self._replica.machine.blobs.records.get(blob)
         return record is not None and self._raft.config.members.keys().isdisjoint(record.holders)
 
@@ -303,7 +304,7 @@ class BlobStore:
         for blob in self._unavailable.intersection(unmet) - self.local if self._unavailable else ():
             if blob not in records and self._replica.is_current():
                 return reject("unknown_blob", blob=blob)
-            if self._is_unheld(blob) and now >= request.since + LOST_AFTER_S:
+            if self.is_unheld(blob) and now >= request.since + LOST_AFTER_S:
                 return Refused("blob_lost", f"no peer has an intact copy of the large value {blob}; submit it again")
         if not unmet:
             return Done()
@@ -473,7 +474,7 @@ class BlobStore:
             self._replica.ticker.request_tick()
 
     def _track_loss(self, blob: BlobId) -> None:
-        if blob in self.local or not self._is_unheld(blob):
+        if blob in self.local or not self.is_unheld(blob):
             self._unheld.discard(blob)
         elif blob not in self._unheld:
             self._unheld.add(blob)

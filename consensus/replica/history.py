@@ -7,6 +7,7 @@ Invariants:
 - The peer stops applying log entries while the unwritten rows are too many, too large or too old.
 - After a restart or snapshot install, rows are rewritten from the state and older rows are fetched from another peer.
   Until then, requests that need the full history wait.
+- Each page states the range that it covers, and is accepted only if it leaves no gap. An empty page is not the end.
 - A fetched history is complete only when this peer has applied as much of the log as the sender. A retry deletes the
   row of a failed task, so a peer that has not applied that retry would report that the task does not exist.
 - If no peer has some rows, every peer that gives up on them counts them in `lost_rows`.
@@ -27,10 +28,9 @@ from quorate.consensus.raft.compaction import SnapshotSource
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
-from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, decode_row
+from quorate.scheduling.model.history import ArchivedRecord, HistoryPage, HistoryRow, decode_row
 from quorate.scheduling.model.task import TERMINAL_STATES, Task, TaskId
 
-PAGE_BYTES = 1024 * 1024
 MAX_UNWRITTEN_MS = 7_500
 """How long a finished task may wait to be written to the history before this peer stops applying log entries."""
 WRITE_GRACE_S = 5.0
@@ -137,7 +137,7 @@ class HistoryBackfill:
                 self._complete_to = row.end_seq
         if rows:
             self._hit("backfill.rewrite")
-            history.fill(rows)
+            history.fill(HistoryPage(rows, history.last_end(), rows[-1].end_seq))
         self._skip_unrecoverable_rows()
 
     def _skip_unrecoverable_rows(self) -> None:
@@ -155,7 +155,8 @@ class HistoryBackfill:
         machine = self._replica.machine
         # The newest rows are still in the replicated state, although they do not follow the stored ones.
         rows = [row for row in machine.list_recent_rows() if row.end_seq in missing]
-        self._history.fill(rows)
+        if rows:
+            self._history.fill(HistoryPage(rows, self._complete_to, rows[-1].end_seq))
         self._record_loss(self._target, rows)
         self._complete_to = self._target
 
@@ -252,16 +253,16 @@ class HistoryBackfill:
         if self._history.unavailable_reason():
             return  # Reporting an incomplete history could make the peer give up on rows that this one has.
         if not self._has_all_rows():
-            self._replica.send(peer, HistoryReply([], 0))
+            self._replica.send(peer, HistoryReply([], 0, 0))
             return
         upto = min(message.upto_end, self._replica.machine.end_seq)
         if upto <= message.after_end:
             return
-        rows = self._history.rows_between(message.after_end, upto, PAGE_BYTES)
-        upto = rows[-1].end_seq if rows else upto
+        page = self._history.read_page(message.after_end, upto, self._replica.settings.history_page_bytes)
+        rows = [pack(row) for row in page.rows]
         lost_to = self._lost_to if self._lost_to > message.after_end else 0
         index = max(self._replica.machine.index, self._fetched_index)
-        self._replica.send(peer, HistoryReply([pack(row) for row in rows], upto, lost_to, index))
+        self._replica.send(peer, HistoryReply(rows, page.after_end, page.upto_end, lost_to, index))
 
     def on_reply(self, peer: PeerId, message: HistoryReply) -> None:
         if self.complete:
@@ -270,12 +271,12 @@ class HistoryBackfill:
             self._incomplete_peers[peer] = self._now()
             self._skip_unrecoverable_rows()
             return
-        if message.upto_end <= self._complete_to:
-            return
+        if not message.after_end <= self._complete_to < message.upto_end:
+            return  # The reply is a duplicate, or a repair has discarded the rows that it follows.
         rows = [decode_row(row) for row in message.rows]
         self._hit("backfill.write")
         rows = [row for row in rows if not self._replica.machine.is_purged(row.end_seq)]
-        self._history.fill(rows)
+        self._history.fill(HistoryPage(rows, message.after_end, message.upto_end))
         awaited = set(self._replica.reactor.awaited_tasks())
         for row in rows:
             if isinstance(row, ArchivedRecord) or row.id not in awaited:

@@ -69,8 +69,8 @@ class Replica:
     """The handler of each message type. Set by `Peer`."""
     on_snapshot_installed: Callable[[StateMachine], None]
     """Called after the leader's snapshot has replaced the state machine. Set by `Peer`."""
-    on_snapshot_state: Callable[[], None]
-    """Called while the state equals a snapshot that was just begun or installed. Set by `Peer`."""
+    on_snapshot_begun: Callable[[], None]
+    """Called while the state equals a snapshot that this peer has just begun. Set by `Peer`."""
 
     def __init__(
         self, settings: PeerSettings, ports: Ports, apply: Apply, can_apply: Callable[[], bool], *, bootstrap: bool
@@ -346,7 +346,7 @@ class Replica:
 
     def _begin_snapshot(self) -> HistoryGatedSnapshot:
         self._record_snapshot_size()
-        self.on_snapshot_state()
+        self.on_snapshot_begun()
         return HistoryGatedSnapshot(self.machine, self.ports.history)
 
     def _record_snapshot_size(self) -> None:
@@ -388,7 +388,6 @@ class Replica:
         self.machine = machine
         self.digests = DigestRecorder(machine.index)
         self._record_snapshot_size()
-        self.on_snapshot_state()
         self.divergence.on_snapshot_installed()
         self.reactor.restart(index)
         proposer = self.proposer

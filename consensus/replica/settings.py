@@ -96,6 +96,8 @@ class PeerSettings(RaftSettings, frozen=True, kw_only=True):
     """The number of unwritten history rows at which this peer pauses applying entries."""
     history_backlog_bytes: int = 32 * 1024 * 1024
     """The size of the unwritten history rows at which this peer pauses applying entries."""
+    history_page_bytes: int = 1024 * 1024
+    """The size of the pages in which the history is copied to another peer."""
     free_space_floor_bytes: int = 64 * 1024 * 1024
     """The free disk space below which submissions, signals and key-value puts are rejected as `disk_full`."""
     scrub_max_pause_s: float = 86_400.0

@@ -1,7 +1,8 @@
 """The binary format of a backup: the state at one log index, the history of finished tasks and the blobs.
 
 A file contains a header frame, snapshot frames, history frames, blob frames and an end frame. Each frame consists of a
-length (u32), a checksum (u32), a kind (u8) and the payload.
+length (u32), a checksum (u32), a kind (u8) and the payload. If the peer cannot complete a backup, it ends the file
+with a failure frame that says why.
 
 Invariants:
 
@@ -23,14 +24,19 @@ from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.storage.snapshot import FRAME, MAX_FRAME_PAYLOAD, encode_frame
 from quorate.scheduling.model.history import HistoryRow, decode_row
+from quorate.scheduling.model.types import Instant
 
 MAGIC = b"QRTSAVE1"
 VERSION = 1
-_HEADER, _STATE, _ROWS, _END, _BLOB = 1, 2, 3, 4, 5
+_HEADER, _STATE, _ROWS, _END, _BLOB, _FAILURE = 1, 2, 3, 4, 5, 6
 
 
 class InvalidBackupError(Exception):
     """The backup is incomplete or corrupt."""
+
+
+class AbortedBackupError(InvalidBackupError):
+    """The peer has ended the backup early, for the reason in the message."""
 
 
 class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
@@ -44,6 +50,8 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     index: int
     state_bytes: int
     lineage: Lineage = Lineage()
+    age: Instant = 0
+    """The cluster's age at the time of the backup. In an idle cluster, rows have expired since the last log entry."""
 
 
 BackupPart = BackupHeader | bytes | list[HistoryRow] | BlobChunk
@@ -72,6 +80,11 @@ def write(
     for chunk in blobs:
         yield framed(_BLOB, pack(chunk)) if chunk.data else b""
     yield framed(_END, digest.digest())
+
+
+def encode_failure(reason: str) -> bytes:
+    """Return the frame that ends a backup which cannot be completed."""
+    return encode_frame(_FAILURE, reason.encode(errors="replace"))
 
 
 class Readable(Protocol):
@@ -104,6 +117,16 @@ def read(file: Readable) -> Iterator[BackupPart]:
         raise InvalidBackupError("the backup is corrupt: it does not end with the checksum of its contents")
 
 
+def find_failure(file: Readable) -> str:
+    """Return why the peer has ended a backup early, or "" if the file does not say."""
+    file.read(len(MAGIC))
+    try:
+        while True:
+            _next_frame(file, 0)
+    except InvalidBackupError as error:
+        return str(error) if isinstance(error, AbortedBackupError) else ""
+
+
 def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:
     frame = file.read(FRAME.size)
     if len(frame) < FRAME.size:
@@ -114,6 +137,8 @@ def _next_frame(file: Readable, offset: int) -> tuple[int, bytes, bytes]:
     payload = file.read(length)
     if len(payload) < length or crc32(payload, kind) != check:
         raise InvalidBackupError(f"the frame at offset {offset} is truncated or fails its checksum")
+    if kind == _FAILURE:
+        raise AbortedBackupError(f"the peer could not complete the backup: {payload.decode(errors='replace')}")
     return kind, frame, payload
 
 

@@ -3,12 +3,41 @@
 Only its observable behavior is simulated: rows are readable at once and become durable in order after a delay.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
+from typing import NamedTuple
 
 from quorate.netsim.world.disk import HANG_POLL_S, CallLater
-from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
+from quorate.scheduling.model.history import ArchivedRecord, HistoryPage, HistoryRow, RetentionFloor
 from quorate.scheduling.model.task import Task, TaskId, UniqueKey, unique_key_of
+
+ROW_BYTES = 200
+"""The size of a row without its payload."""
+
+
+class SimHistoryView(NamedTuple):
+    """The rows of a history at one moment, by `end_seq`."""
+
+    rows: Mapping[int, HistoryRow]
+    purged_rows: Mapping[int, HistoryRow]
+    """The rows that await their deletion. As in SQLite, they take up room in a page, but are not returned."""
+
+    def read_page(self, after_end: int, upto_end: int, limit_bytes: int) -> HistoryPage:
+        rows: list[HistoryRow] = []
+        for end in range(after_end + 1, upto_end + 1):
+            if end in self.rows:
+                rows.append(self.rows[end])
+            if (row := self.rows.get(end) or self.purged_rows.get(end)) is not None:
+                limit_bytes -= _size_of(row) + ROW_BYTES
+                if limit_bytes <= 0:
+                    return HistoryPage(rows, after_end, end)
+        return HistoryPage(rows, after_end, upto_end)
+
+    def held_bytes(self) -> int:
+        return 0
+
+    def close(self) -> None:
+        """Do nothing, because the view is a copy."""
 
 
 class SimHistory:
@@ -76,7 +105,7 @@ class SimHistory:
     # --- History port
 
     def append(self, index: int, rows: Sequence[HistoryRow]) -> None:  # noqa: ARG002 - `advance` records the index
-        self.fill(rows)
+        self._insert(rows)
         if rows and self._complete_to >= rows[0].end_seq - 1:
             self._complete_to = max(self._complete_to, rows[-1].end_seq)
 
@@ -140,14 +169,11 @@ class SimHistory:
     def used_keys(self, namespace: str, keys: Sequence[str]) -> set[str]:
         return {key for key in keys if (namespace, key) in self._by_key}
 
-    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[HistoryRow]:
-        rows: list[HistoryRow] = []
-        for row in filter(None, map(self._rows.get, range(after_end + 1, upto_end + 1))):
-            rows.append(row)
-            limit_bytes -= _size_of(row) + 200
-            if limit_bytes <= 0:
-                break
-        return rows
+    def read_page(self, after_end: int, upto_end: int, limit_bytes: int) -> HistoryPage:
+        return SimHistoryView(self._rows, self._unflushed_purges).read_page(after_end, upto_end, limit_bytes)
+
+    def open_view(self) -> SimHistoryView:
+        return SimHistoryView(dict(self._rows), dict(self._unflushed_purges))
 
     def latest_rows(self) -> Iterable[Task]:
         """Return the latest row of each finished task."""
@@ -160,7 +186,12 @@ class SimHistory:
         self._durable_end, self._durable_index = min(self._durable_end, end_seq), min(self._durable_index, index)
         self.restart()
 
-    def fill(self, rows: Sequence[HistoryRow]) -> None:
+    def fill(self, page: HistoryPage) -> None:
+        if page.after_end <= self._complete_to:
+            self._complete_to = max(self._complete_to, page.upto_end)
+        self._insert(page.rows)
+
+    def _insert(self, rows: Sequence[HistoryRow]) -> None:
         for row in rows:
             if row.end_seq in self._purged:
                 continue

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TypeVar, cast
 
 from quorate.consensus.admin import restore as admin_restore
-from quorate.consensus.admin.backup import BackupContents, verify_backup
+from quorate.consensus.admin.backup import BackupContents, MissingRowsError, verify_backup
 from quorate.consensus.compatibility.startup import describe_writer, verify_data_dir
 from quorate.consensus.fsm.recovery import LATEST_MS
 from quorate.consensus.protocol.messages import BlobChunk
@@ -126,19 +126,25 @@ def _require_identity(config: ClusterConfig, peer_id: str) -> DiskIdentity:
     return identity
 
 
-def restore(config: ClusterConfig, peer_id: str, file: Path) -> BackupContents:
+def restore(config: ClusterConfig, peer_id: str, file: Path, *, allow_incomplete: bool = False) -> BackupContents:
     """Verify a backup and restore it into a peer's data directory.
 
     The other peers then join with empty directories.
 
     Raises:
+        InvalidBackupError: The backup is corrupt, or it lacks a part of the history and `allow_incomplete` is not set.
         RestoreError: The backup is from another shard, the cluster still has a quorum, the data directory is not
             empty, or the clock is obviously wrong.
         DirectoryInUseError: The peer is running.
         OSError: A file cannot be read or written.
     """
-    with file.open("rb") as stream:
-        backup = verify_backup(stream)
+    try:
+        with file.open("rb") as stream:
+            backup = verify_backup(stream)
+    except MissingRowsError as error:
+        if not allow_incomplete:
+            raise
+        backup = error.contents
     _require_same_shard(config, peer_id, backup)
     _require_no_quorum(config, peer_id)
     data = config.peer(peer_id).data
@@ -212,15 +218,10 @@ def _restore_blobs(data: Path, file: Path) -> None:
 
 
 def _restore_history(data: Path, file: Path, backup: BackupContents) -> None:
-    """Restore the history of the tasks that had finished when the backup's snapshot was taken.
-
-    Tasks that finished later are skipped, because the snapshot still contains them as unfinished tasks.
-    """
     last_end = backup.machine.end_seq
     with closing(HistoryWriter(open_for_writing(data / FILE_NAME))) as writer:
-        for rows in _read_parts(file, list):
-            if finished := [row for row in rows if row.end_seq <= last_end]:
-                writer.execute(HistoryBatch(finished, [], 0))
+        for rows in filter(None, _read_parts(file, list)):
+            writer.execute(HistoryBatch(rows, [], 0))
         writer.execute(HistoryBatch([], [(1, last_end)] if last_end else [], backup.snapshot.index))
 
 

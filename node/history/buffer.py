@@ -123,5 +123,9 @@ class WriteBuffer:
         """Return the buffered tasks. For a task that finished more than once, only the latest record is returned."""
         return list(self.by_id.values())  # The copy is atomic under the GIL.
 
+    def list_in_order(self) -> list[HistoryRow]:
+        """Return the rows of both kinds, ordered by `end_seq`."""
+        return [self._by_end[end_seq] for end_seq in sorted(self._by_end)]
+
     def records(self) -> list[ArchivedRecord]:
         return [row for row in self._by_end.values() if isinstance(row, ArchivedRecord)]

@@ -234,6 +234,15 @@ def disk_bytes(path: Path) -> int:
     return total
 
 
+def excess_wal_bytes(path: Path) -> int:
+    """Return by how much SQLite's write-ahead log exceeds its usual size."""
+    _, wal, _ = _list_files(path)
+    try:
+        return max(0, wal.stat().st_size - WAL_BYTES)
+    except FileNotFoundError:
+        return 0
+
+
 def identify_files(path: Path) -> dict[Path, os.stat_result]:
     """Return the identities of an open database's files, which do not change until it is closed."""
     return {file: file.stat() for file in _list_files(path) if file.exists()}

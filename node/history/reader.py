@@ -1,7 +1,8 @@
 """Read finished tasks from the history database, and translate task filters into SQL queries.
 
 Invariants:
-- A record is returned only if its checksum matches, and every query ends its read transaction before returning.
+- A record is returned only if its checksum matches.
+- Every query ends its read transaction before returning, unless `begin_transaction` was called.
 - A lookup by ID or key that a changed index entry has misled raises `CorruptHistoryError`.
 - The SQL consists only of constants, and all user input is bound as parameters. Unused conditions are omitted and the
   query names the index that is expected to match the fewest rows.
@@ -30,7 +31,7 @@ from quorate.node.history.database import (
 )
 from quorate.node.history.failures import FailureQuery, build_failure_query
 from quorate.scheduling.messages import MESSAGE_TAG
-from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor, decode_row
+from quorate.scheduling.model.history import ArchivedRecord, HistoryPage, HistoryRow, RetentionFloor, decode_row
 from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
@@ -340,29 +341,27 @@ class HistoryReader:
         found = self._execute("SELECT id FROM ended WHERE end_seq = ?", (end_seq,))
         return str(found[0][0]) if found else None
 
-    def between(self, after_end: int, upto_end: int, limit_bytes: int) -> tuple[list[HistoryRow], int]:
-        """Return a range of rows in order, and the last sequence number (`end_seq`) scanned.
-
-        The scan stops after about `limit_bytes`, but returns at least one row if the range contains any.
-        """
+    def read_page(self, after_end: int, upto_end: int, limit_bytes: int) -> HistoryPage:
+        """Return a range of rows. The page ends after about `limit_bytes`, but never before the first row."""
         rows: list[HistoryRow] = []
         with self._cursor(_BETWEEN, (after_end, upto_end)) as cursor:
             for checksum, record, _ in cursor:
                 rows.append(self._decode(decode_row, checksum, record))
                 limit_bytes -= len(record)
                 if limit_bytes <= 0:
-                    return rows, rows[-1].end_seq
-        return rows, upto_end
+                    upto_end = rows[-1].end_seq
+                    break
+        if rows and upto_end <= after_end:  # The caller would read the same page forever.
+            raise corruption_error(self._path, "the stored tasks are out of order")
+        return HistoryPage(rows, after_end, upto_end)
 
     def scan(self) -> Iterator[list[HistoryRow]]:
         """Yield all rows in batches, and thereby verify their checksums. Each batch has its own transaction."""
         after_end = 0
         while after_end < MAX_END_SEQ:
-            rows, scanned_to = self.between(after_end, MAX_END_SEQ, SCAN_BYTES)
-            if scanned_to <= after_end:
-                raise corruption_error(self._path, "the stored tasks are out of order")
-            yield rows
-            after_end = scanned_to
+            page = self.read_page(after_end, MAX_END_SEQ, SCAN_BYTES)
+            yield list(page.rows)
+            after_end = page.upto_end
 
     def salvage(self) -> Iterator[list[HistoryRow]]:
         """Yield the intact rows of a damaged database in batches. Some rows next to an unreadable page are skipped."""
@@ -430,6 +429,11 @@ class HistoryReader:
         """Check every page, and compare every index with its table. Raise at the first error."""
         if (found := str(self._execute("PRAGMA integrity_check(1)", ())[0][0])) != "ok":
             raise corruption_error(self._path, found)
+
+    def begin_transaction(self) -> None:
+        """Make all further queries read the database as it is now, until the connection is closed."""
+        self._execute("BEGIN", ())
+        self._execute("PRAGMA schema_version", ())  # SQLite begins the transaction with its first read.
 
     def interrupt(self) -> None:
         """Abort a query that is running in another thread."""

@@ -44,14 +44,16 @@ from quorate.node.history.database import (
     HistoryError,
     corruption_error,
     disk_bytes,
+    excess_wal_bytes,
     open_for_writing,
     translate_errors,
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary, summarize
 from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, CountQuery, HistoryReader, Row, take_bytes
+from quorate.node.history.view import SqliteHistoryView, merge_page
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.failures import failure_group_of
-from quorate.scheduling.model.history import ArchivedRecord, HistoryRow, RetentionFloor
+from quorate.scheduling.model.history import ArchivedRecord, HistoryPage, HistoryRow, RetentionFloor
 from quorate.scheduling.model.task import Task, TaskId, UniqueKey
 
 BATCH_ROWS = 2_000
@@ -124,7 +126,7 @@ class SqliteHistory:
         """Set once the whole database has been checked or rebuilt."""
         self._closing = threading.Event()
         self._opened_at = time.monotonic()
-        self._work: queue.SimpleQueue[HistoryBatch | CorruptHistoryError | Callable[[], None] | None] = (
+        self._work: queue.SimpleQueue[HistoryBatch | CorruptHistoryError | Callable[[], object] | None] = (
             queue.SimpleQueue()
         )
         self._scratch = directory / f"{FILE_NAME}.rebuilt"
@@ -160,7 +162,7 @@ class SqliteHistory:
         if len(new) < len(rows) and not self._replay_checked and isinstance(rows[-1], Task):
             self._check_replay(rows[-1])
         if new:
-            self._enqueue_rows(new, new[0].end_seq)
+            self._enqueue_rows(new, new[0].end_seq, new[-1].end_seq)
 
     def advance(self, index: int) -> None:
         if self._pending:
@@ -246,13 +248,19 @@ class SqliteHistory:
         with self._report_errors():
             return query(scan=True)
 
-    def rows_between(self, after_end: int, upto_end: int, limit_bytes: int) -> list[HistoryRow]:
+    def read_page(self, after_end: int, upto_end: int, limit_bytes: int) -> HistoryPage:
         with self._report_errors():
-            durable, scanned_to = self._loop_reader.between(after_end, upto_end, limit_bytes)
-        buffered: list[HistoryRow] = [*self._buffer.rows(), *self._buffer.records()]
-        rows = {row.end_seq: row for row in buffered if after_end < row.end_seq <= scanned_to}
-        rows.update((row.end_seq, row) for row in durable)
-        return take_bytes((rows[end] for end in sorted(rows) if self._unless_purged(rows[end])), limit_bytes)
+            stored = self._loop_reader.read_page(after_end, upto_end, limit_bytes)
+        return merge_page(stored, self._buffer.list_in_order(), self._list_purged(), limit_bytes)
+
+    def open_view(self) -> SqliteHistoryView:
+        buffered = self._buffer.list_in_order()
+        return SqliteHistoryView(self._path, buffered, self._list_purged(), self._report, self._release_wal)
+
+    def _release_wal(self) -> None:
+        """Free the space that a view has held. SQLite would do so only after further writes."""
+        if excess_wal_bytes(self._path):
+            self._work.put(self._writer.empty_wal)
 
     def last_end(self) -> int:
         return self._spans.complete_to()
@@ -265,14 +273,10 @@ class SqliteHistory:
             self._writer.discard_after(end_seq, self._readable_index)
         self._spans = Spans(self._writer.spans.ranges)
 
-    def fill(self, rows: Sequence[HistoryRow]) -> None:
-        """Store finished tasks that this peer missed and has fetched from another peer.
-
-        The rows must follow `last_end()` in ascending order. Skipped sequence numbers do not count as missing, because
-        those rows have expired or were replaced by a later run of the same task.
-        """
-        if rows:
-            self._enqueue_rows(rows, self.last_end() + 1)
+    def fill(self, page: HistoryPage) -> None:
+        """Store rows that this peer missed. The other numbers in the page's range belong to deleted rows."""
+        if page.after_end < page.upto_end:
+            self._enqueue_rows(page.rows, page.after_end + 1, page.upto_end)
 
     def purge(self, spans: Sequence[tuple[int, int]]) -> None:
         """Hide the tasks in these sequence number ranges from readers now, and delete them in the background.
@@ -288,6 +292,10 @@ class SqliteHistory:
             batch.purge_chunks += 1
         self._buffer.purge(spans)
         self._schedule_write(BATCH_WAIT_S)
+
+    def _list_purged(self) -> Spans:
+        """Return the numbers of the rows whose deletion is pending. Any thread may call this."""
+        return Spans(span for spans in list(self._pending_purges) for span in spans.ranges)
 
     def _unless_purged(self, row: Row | None) -> Row | None:
         if row is None or not self._pending_purges:
@@ -305,7 +313,7 @@ class SqliteHistory:
         self._verified.wait(max(0.0, self._opened_at + COUNT_WAIT_S - time.monotonic()))
         # Read the pending state before the database. A row that commits in between is then seen at least once, and a
         # purged row is never seen, because its purge stays pending until the deletion has committed.
-        purged = Spans(span for spans in list(self._pending_purges) for span in spans.ranges)
+        purged = self._list_purged()
         buffered = [row for row in self._buffer.rows() if row_matches(row, task_filter, window, floor)]
         durable: list[Task] = []
         with self._borrow_reader() as reader:
@@ -332,7 +340,7 @@ class SqliteHistory:
             return count
         self._verified.wait(max(0.0, self._opened_at + COUNT_WAIT_S - time.monotonic()))
         # See `list_ended` for the order of these reads. A buffered row may be in the database as well.
-        excluded = Spans(span for spans in list(self._pending_purges) for span in spans.ranges)
+        excluded = self._list_purged()
         buffered = [row.end_seq for row in self._buffer.rows() if row_matches(row, task_filter, SeqRange(), floor)]
         excluded.add((end_seq, end_seq) for end_seq in buffered)
         with self._borrow_reader() as reader:
@@ -341,7 +349,7 @@ class SqliteHistory:
     def summarize_failures(self, query: FailureQuery) -> FailureSummary:
         """Count and group the open failures. Call this in a thread. Raises HistoryError."""
         # See `list_ended` for the order of these reads.
-        purged = Spans(span for spans in list(self._pending_purges) for span in spans.ranges)
+        purged = self._list_purged()
         task_filter = TaskFilter(namespace=query.namespace, open_failures=True)
         buffered = {
             row.end_seq: row for row in self._buffer.rows() if row_matches(row, task_filter, SeqRange(), query.floor)
@@ -429,13 +437,13 @@ class SqliteHistory:
 
     # --- Batching (event-loop thread) ---
 
-    def _enqueue_rows(self, rows: Sequence[HistoryRow], first_end: int) -> None:
-        """Queue rows that cover the completion sequence numbers from `first_end`, in parts that fit in a batch."""
+    def _enqueue_rows(self, rows: Sequence[HistoryRow], first_end: int, last_end: int) -> None:
+        """Queue the rows that cover a range of completion sequence numbers, in parts that fit in a batch."""
         if len(self._buffer) + len(rows) > MAX_BACKLOG_ROWS:
             self._fail(HistoryError(f"{self._path}: the disk is too slow; {len(self._buffer)} rows are unwritten"))
         if self._failure is not None:
             return
-        self._spans.add([(first_end, max(first_end, rows[-1].end_seq))])
+        self._spans.add([(first_end, last_end)])
         self._buffer.add(rows)
         start = size_bytes = 0
         for stop, row in enumerate(rows, start=1):
@@ -443,11 +451,13 @@ class SqliteHistory:
             if size_bytes >= BATCH_BYTES or stop == len(rows):
                 batch = self._open_batch()
                 batch.rows += rows[start:stop]
-                batch.spans.append((first_end, max(first_end, row.end_seq)))
+                batch.spans.append((first_end, last_end if stop == len(rows) else row.end_seq))
                 batch.size_bytes += size_bytes
                 self._backlog_bytes += size_bytes
                 start = stop
                 size_bytes = 0
+        if not rows:
+            self._open_batch().spans.append((first_end, last_end))
         self._schedule_write(BATCH_WAIT_S)
 
     def _open_batch(self) -> HistoryBatch:

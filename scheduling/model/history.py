@@ -4,7 +4,7 @@ Invariant: rows of both kinds are numbered in one sequence (`end_seq`) and never
 deletes a range of the history therefore treats them alike.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -31,6 +31,18 @@ class ArchivedRecord(msgspec.Struct, frozen=True, gc=False, forbid_unknown_field
 HistoryRow = Task | ArchivedRecord
 ShareId = tuple[bool, str]
 """Identifies the rows that expire in one order: whether they are failures, and their namespace."""
+
+
+class HistoryPage(NamedTuple):
+    """All rows whose `end_seq` is above `after_end` and at most `upto_end`, in order, except the deleted ones.
+
+    A page can be empty although later rows exist, so only `upto_end` says how far a reader has got.
+    """
+
+    rows: Sequence[HistoryRow]
+    after_end: int
+    upto_end: int
+
 
 _decode_task = msgspec.msgpack.Decoder(Task).decode
 _decode_record = msgspec.msgpack.Decoder(ArchivedRecord).decode

@@ -8,13 +8,15 @@ from pathlib import Path
 import msgspec
 
 from quorate.consensus.fsm import StateMachine
+from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.members import RaftConfig, RaftMember
 from quorate.consensus.storage import backup_format
 from quorate.consensus.storage.snapshot import SnapshotHeader, SnapshotWriter
 from quorate.node.history.database import open_for_writing
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.model.history import HistoryRow
 from quorate.scheduling.model.task import State, Task
-from tests.consensus.fsm.harness import START_MS
+from tests.consensus.fsm.harness import START_MS, LogHarness
 from tests.formats import commands
 from tests.formats.logs import RecordedLog, generate_logs
 from tests.node.history.rows import row
@@ -44,7 +46,8 @@ def write(folder: Path) -> None:
     history.execute(HistoryBatch(list(rows), [(1, len(rows))], 77))
     history.close()
     for name, log in generate_logs():
-        (folder / f"{name}{BACKUP}").write_bytes(b"".join(_backup(log.machine, folder.name)))
+        backup = write_backup(log.machine, list_rows(log.entries), folder.name)
+        (folder / f"{name}{BACKUP}").write_bytes(b"".join(backup))
         _write_log(folder / f"{name}{LOG}", log.entries)
 
 
@@ -72,7 +75,14 @@ def read_log(path: Path) -> RecordedLog:
     return msgspec.msgpack.decode(lzma.decompress(path.read_bytes()), type=RecordedLog)
 
 
-def _backup(machine: StateMachine, version: str) -> Iterator[bytes]:
+def list_rows(entries: list[bytes]) -> list[HistoryRow]:
+    """Return the history after a log."""
+    machine = LogHarness(OLDEST).machine
+    rows = [row for index, entry in enumerate(entries, 1) for row in machine.apply(index, 1, entry).history_rows]
+    return [row for row in rows if machine.deletion_floor().retains(row) and not machine.is_purged(row.end_seq)]
+
+
+def write_backup(machine: StateMachine, rows: list[HistoryRow], version: str, age: int = 0) -> Iterator[bytes]:
     """Yield a backup in the format of `quorate snapshot save`."""
     writer, snapshot = SnapshotWriter(), machine.begin_snapshot()
     members = RaftConfig(0, {"a": RaftMember(hashlib.blake2b(b"a", digest_size=16).hexdigest())})
@@ -80,8 +90,7 @@ def _backup(machine: StateMachine, version: str) -> Iterator[bytes]:
     while (chunk := snapshot.chunk(4_000)) is not None:
         state.append(writer.chunk(chunk))
     state.append(writer.end())
-    rows = [tombstone.record for tombstone in machine.tombstones.values() if tombstone.record is not None]
     header = backup_format.BackupHeader(
-        backup_format.VERSION, version, "formats", "a", START_MS, machine.index, writer.size
+        backup_format.VERSION, version, "formats", "a", START_MS, machine.index, writer.size, age=age
     )
-    yield from backup_format.write(header, state, [sorted(rows, key=lambda row: row.end_seq)])
+    yield from backup_format.write(header, state, [rows])

@@ -130,7 +130,7 @@ class ForgedCluster:
         elif kind is messages.HistoryReply:
             backfill = self.victim.replica.backfill
             backfill.complete, backfill._complete_to = False, 0  # A peer with a complete history ignores replies.
-            hints["rows"] = [Nested(Task, tree_of(self._finished))]
+            hints |= {"rows": [Nested(Task, tree_of(self._finished))], "after_end": 0}
         elif kind is messages.ConfChangeRequest:
             hints |= {"peer": "d", "role": "nonvoter"}
         return example(describe(kind), hints)

@@ -249,10 +249,11 @@ def fuzz_snapshot(data: bytes) -> None:
 def fuzz_backup(data: bytes) -> None:
     """Verify a backup with an arbitrary header, state and history, and valid checksums."""
     choices = Choices(data)
-    header = backup_format.BackupHeader(backup_format.VERSION, "1", "fuzz", "a", 1, 1, 1)
+    state = _forge_snapshot(choices)
+    header = backup_format.BackupHeader(backup_format.VERSION, "1", "fuzz", "a", 1, 1, len(state))
     forged: Any = msgspec.Raw(encode(choices.mutate(backup_format.BackupHeader, tree_of(header), {})))
     rows: Any = msgspec.Raw(encode(choices.mutate(list[Task], tree_of([*_busy_state()[0].tasks.values()][:2]), {})))
-    file = choices.corrupt(b"".join(backup_format.write(forged, [_forge_snapshot(choices)], [rows])))
+    file = choices.corrupt(b"".join(backup_format.write(forged, [state], [rows])))
     with contextlib.suppress(backup_format.InvalidBackupError):
         verify_backup(io.BytesIO(file))
 

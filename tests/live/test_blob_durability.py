@@ -193,14 +193,15 @@ def test_voter_without_room_reports_it_and_leaves_backups_to_the_others(
     assert "incomplete" not in capsys.readouterr().err
 
 
-def test_interrupted_backup_points_to_the_log_of_the_peer(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_backup_that_cannot_be_completed_says_why(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with LiveCluster(tmp_path, "a").running() as peer, connect(peer, "a") as client:
         client.options(held=True).submit("builtin.echo", data=os.urandom(100_000))
         peer.kill("a")
         peer.start_patched("a", UNREADABLE_BLOBS)
         peer.wait_until_ready("a")
         assert main(["--cluster", str(peer.file), "snapshot", "save", str(tmp_path / "cluster.backup")]) == 2
-    assert "No backup was saved" in capsys.readouterr().err
+        assert "backup_failed" in peer.log("a")
+    assert "the disk has failed" in capsys.readouterr().err
     assert not list(tmp_path.glob("cluster.backup*"))
 
 

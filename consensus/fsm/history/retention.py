@@ -228,8 +228,10 @@ def count_rows(store: Store, footprint: Footprint, *, starts_block: bool = True)
     if share is None or not share.blocks or (starts_block and _needs_new_block(store, share, age)):
         share = _open_block(store, footprint, age)
     store.history.shares.touch(share.id)
-    share.blocks[-1].last_seq = footprint.last_seq
-    _add_usage(store, share, share.blocks[-1], footprint, 1)
+    block = share.blocks[-1]
+    block.last_seq = footprint.last_seq
+    block.from_age = min(block.from_age, age)  # A clock correction can lower the cluster's age.
+    _add_usage(store, share, block, footprint, 1)
 
 
 def _needs_new_block(store: Store, share: HistoryShare, age: int) -> bool:
@@ -257,7 +259,7 @@ def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
         store.history.shares.put(share := HistoryShare(is_failure, namespace))
     until_age = age + max(MIN_BLOCK_MS, retention_ms(store, is_failure) // BLOCKS)
     with store.history.shares.edit(share):
-        share.blocks.append(HistoryBlock(footprint.first_seq, footprint.last_seq, until_age))
+        share.blocks.append(HistoryBlock(footprint.first_seq, footprint.last_seq, age, until_age))
     # Make sure that housekeeping runs when the share's oldest block expires.
     store.timers.expect(deletion_time(store, share.oldest_age, is_failure))
     return share

@@ -106,11 +106,6 @@ class BlobIndex:
     def size_in(self, namespace: str) -> int:
         return self._namespace_bytes.get(namespace, 0)
 
-    def in_use(self) -> list[BlobRecord]:
-        """Return the blobs to which anything refers that can still run, including the failures in the history."""
-        history = self.ordinary.references
-        return [record for blob, record in self.records.items() if self.references.get(blob, 0) > history.get(blob, 0)]
-
     def users_of(self, blobs: Iterable[BlobId], limit: int | None = None) -> list[str]:
         """Return up to `limit` users of the blobs. A user is a task ID, or `schedule:NAME` for a schedule."""
         found: set[str] = set()

@@ -18,6 +18,8 @@ class HistoryBlock(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
 
     first_seq: Count
     last_seq: Count
+    from_age: Instant
+    """No row of the block has ended earlier than this, so none expires before that age does."""
     until_age: Instant
     """No row of the block has ended later than this."""
     size_bytes: Count = 0

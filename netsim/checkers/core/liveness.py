@@ -110,7 +110,7 @@ class HistoriesEqual(TaskEventChecker):
         for host in self.world.live():
             keys: dict[tuple[str, str], Task] = {}
             machine = host.live_peer.machine
-            rows = {row.end_seq: row for row in host.history.rows_between(0, machine.end_seq, 1 << 40)}
+            rows = {row.end_seq: row for row in host.history.read_page(0, machine.end_seq, 1 << 40).rows}
             for seq in range(1, machine.end_seq + 1):
                 row = rows.get(seq)
                 if machine.is_purged(seq):

@@ -6,8 +6,8 @@ principal can list the addresses, because clients need them for failover.
 A transfer request returns when this peer hears from the new leader. A drain request returns as soon as it is committed,
 while tasks may still be running. A request that changes nothing, such as a transfer to the current leader, succeeds.
 
-Invariant: a backup contains every write acknowledged before the request. The file format lets a reader detect
-truncation.
+Invariant: a backup contains every write acknowledged before the request. If it cannot be completed, neither the file
+nor the response has its proper end.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import re
 from contextlib import closing
 from functools import partial
 
+import structlog
 from aiohttp import web
 
 from quorate.api import cluster as api
@@ -34,8 +35,8 @@ from quorate.api.cluster import (
     PeerListInfo,
 )
 from quorate.api.endpoint import BINARY
-from quorate.consensus.admin.backup import BackupStream
-from quorate.consensus.protocol.commands import Pause, StartErasure
+from quorate.consensus.admin.backup import TIMED_OUT, BackupStream
+from quorate.consensus.protocol.commands import Pause, Refused, StartErasure
 from quorate.consensus.protocol.members import ConfChange
 from quorate.conversion.blobs import BlobId
 from quorate.node.admission.errors import ProblemError, not_found
@@ -43,6 +44,8 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED, format_time
 from quorate.node.http.service import HttpService
+
+log = structlog.get_logger(__name__)
 
 
 @route(api.PEERS)
@@ -167,27 +170,35 @@ async def get_snapshot(service: HttpService, request: HttpRequest) -> web.Stream
         response = service.responses.stream(BINARY, backup.header.index, {"Content-Disposition": disposition})
         request.connection.mark_established()
         await response.prepare(request.raw)
-        for chunk in backup.chunks():
-            await (response.write(chunk) if chunk else _fetch_blob(service, backup.next_blob))
-            await asyncio.sleep(0)  # Reading a chunk blocks on the disk, so yield between chunks.
+        try:
+            for chunk in backup.chunks():
+                await (response.write(chunk) if chunk else _fetch_blob(service, backup.next_blob))
+                await asyncio.sleep(0)  # Reading a chunk blocks on the disk, so yield between chunks.
+        except (ConnectionError, asyncio.CancelledError):
+            log.warning("backup_failed", reason=backup.failure or "the client has disconnected or stopped reading")
+            raise
+        if backup.failure:
+            log.warning("backup_failed", reason=backup.failure)
+            # The response must stay incomplete, so that a client which does not verify the file notices too.
+            raise ConnectionAbortedError(backup.failure)
         await response.write_eof()
         return response
 
 
 async def _open_backup(service: HttpService) -> BackupStream:
-    opened: asyncio.Future[BackupStream | None] = asyncio.Future()
+    opened: asyncio.Future[BackupStream | Refused] = asyncio.Future()
 
-    def on_ready(backup: BackupStream | None) -> None:
+    def on_ready(backup: BackupStream | Refused) -> None:
         if not opened.done():
             opened.set_result(backup)
-        elif backup is not None:
+        elif isinstance(backup, BackupStream):
             backup.close()
 
     service.peer.backups.request(service.peer.now() + BACKUP_TIMEOUT_S, on_ready)
-    if (backup := await service.gateway.await_future(opened, BACKUP_TIMEOUT_S, None)) is None:
-        detail = "cannot create a backup: too many are in progress, or the snapshot timed out; retry later"
-        raise ProblemError(503, "overloaded", detail, retry_after_s=10)
-    return backup
+    outcome = await service.gateway.await_future(opened, BACKUP_TIMEOUT_S, TIMED_OUT)
+    if isinstance(outcome, Refused):
+        raise ProblemError(503, outcome.reason, outcome.detail, retry_after_s=10)
+    return outcome
 
 
 async def _fetch_blob(service: HttpService, blob: BlobId) -> None:

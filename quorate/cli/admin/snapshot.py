@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 import click
 
@@ -18,8 +18,11 @@ from quorate.cli.common.output import warn
 from quorate.errors import ConnectError
 
 if TYPE_CHECKING:
+    from quorate.client.sync import Client
     from quorate.consensus.admin.backup import BackupContents
     from quorate.node.config import ClusterConfig
+
+INCOMPLETE_HINT = "Use another backup file, or restore the rest with `quorate snapshot restore --allow-incomplete`."
 
 
 @click.command(epilog=examples("recover cluster.yaml a --yes"))
@@ -100,12 +103,15 @@ def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
 @contextmanager
 def translate_storage_errors() -> Iterator[None]:
     """Convert errors about the data directory or the backup file into command errors."""
+    from quorate.consensus.admin.backup import MissingRowsError
     from quorate.consensus.storage.backup_format import InvalidBackupError
     from quorate.node.admin.restore import RestoreError
     from quorate.node.process import DATA_DIRECTORY_ERRORS
 
     try:
         yield
+    except MissingRowsError as error:
+        raise CommandError(f"{error}.", f"Nothing was changed. {INCOMPLETE_HINT}") from error
     except (*DATA_DIRECTORY_ERRORS, InvalidBackupError, RestoreError) as error:
         raise CommandError(f"{error}.", "Nothing was changed.") from error
 
@@ -120,31 +126,32 @@ def snapshot() -> None:
 def save(connection: CliConnection, file: Path) -> None:
     """Write a backup of the cluster to FILE.
 
-    The backup contains all acknowledged tasks, schedules, key-value entries, settings and history. FILE is created or
-    replaced only after the backup is complete and verified. Only its owner can read it (mode 0600). In a sharded
-    cluster, a backup covers one shard, which you select with --shard. A failed task that is retried during the backup
-    can be missing from it.
+    The backup is the state of the cluster at one moment, with all acknowledged tasks, schedules, key-value entries,
+    settings and history. FILE is created or replaced only after the backup is complete and verified. Only its owner can
+    read it (mode 0600). In a sharded cluster, a backup covers one shard, which you select with --shard.
 
     If the cluster has lost large values, the backup contains everything else, and a warning lists the affected tasks.
     Such a backup never replaces an existing FILE, which may have the only copy of those values. It is then saved as
-    FILE.incomplete, and the command exits with code 7.
+    FILE.incomplete, and the command exits with code 7. The same always applies if a part of the history is lost.
     """
+    from quorate.consensus.admin.backup import MissingRowsError
     from quorate.node.system.private_files import commit_file, replace_file
 
     if str(file) == "-":
         raise click.UsageError("FILE cannot be the standard output, because the backup is verified in a file.")
+    incomplete = file.with_name(f"{file.name}.incomplete")
     with connection.client() as client, replace_file(file) as written:
+        _download(client, written)
         try:
-            client.operations.backup(written.write)
-        except ConnectError as error:
-            if not written.tell():
-                raise
-            hint = "No backup was saved. Look for the cause in that peer's log, and try again or use another peer."
-            raise CommandError(str(error), hint, ExitCode.CANNOT_CONNECT) from error
-        written.flush()
-        summary = _verify_backup(Path(written.name))
+            summary = _verify_backup(Path(written.name), "The download", "No backup was saved. Try again.")
+        except MissingRowsError as error:
+            commit_file(written, incomplete)
+            raise CommandError(
+                f"{file} was not written, because {error}.",
+                f"The peer has lost these rows, so try another peer. Everything else was saved as {incomplete}.",
+                ExitCode.FAILED,
+            ) from error
         if "lost_values" in summary and file.exists():
-            incomplete = file.with_name(f"{file.name}.incomplete")
             commit_file(written, incomplete)
             raise CommandError(
                 f"{file} was not replaced, because it may have the only copy of the lost values.",
@@ -152,6 +159,23 @@ def save(connection: CliConnection, file: Path) -> None:
                 ExitCode.FAILED,
             )
     connection.output.record(summary)
+
+
+def _download(client: Client, file: IO[bytes]) -> None:
+    """Write a backup to a file. If the download is interrupted, report the reason that the peer has sent."""
+    from quorate.consensus.storage.backup_format import find_failure
+
+    try:
+        client.operations.backup(file.write)
+    except ConnectError as error:
+        if not file.tell():
+            raise
+        file.seek(0)
+        if failure := find_failure(file):
+            raise CommandError(f"{failure}.", "No backup was saved.", ExitCode.CANNOT_CONNECT) from error
+        hint = "No backup was saved. Look for the cause in that peer's log, and try again or use another peer."
+        raise CommandError(str(error), hint, ExitCode.CANNOT_CONNECT) from error
+    file.flush()
 
 
 @snapshot.command(epilog=examples("snapshot inspect monday.backup"))
@@ -162,19 +186,27 @@ def inspect(file: Path, output: str | None) -> None:
 
     This command does not need a running cluster.
     """
-    resolve_output(output).record(_verify_backup(file))
+    from quorate.consensus.admin.backup import MissingRowsError
+
+    try:
+        summary = _verify_backup(file, str(file), "Use another backup file.")
+    except MissingRowsError as error:
+        raise CommandError(f"{file} is not a valid backup: {error}.", INCOMPLETE_HINT) from error
+    resolve_output(output).record(summary)
 
 
-def _verify_backup(file: Path) -> dict[str, object]:
-    """Return a summary of a backup, or raise `CommandError` if it is damaged."""
-    from quorate.consensus.admin.backup import verify_backup
+def _verify_backup(file: Path, subject: str, hint: str) -> dict[str, object]:
+    """Summarize a backup. Raise `MissingRowsError` if it is incomplete, or `CommandError` if it is damaged."""
+    from quorate.consensus.admin.backup import MissingRowsError, verify_backup
     from quorate.consensus.storage.backup_format import InvalidBackupError
 
     try:
         with file.open("rb") as opened:
             summary = verify_backup(opened)
+    except MissingRowsError:
+        raise
     except InvalidBackupError as error:
-        raise CommandError(f"{file} is not a valid backup: {error}.", "Use another backup file.") from error
+        raise CommandError(f"{subject} is not a valid backup: {error}.", hint) from error
     _warn_about_lost_values(summary)
     header = summary.header
     shard = summary.machine.shards.local
@@ -209,7 +241,12 @@ def _warn_about_lost_values(backup: BackupContents) -> None:
 @click.argument("backup", type=EXISTING_FILE)
 @CLUSTER_FILE_OR_DATA
 @click.argument("peer_id", metavar="[ID]", required=False)
-def restore(backup: Path, file: Path, peer_id: str | None) -> None:
+@click.option(
+    "--allow-incomplete",
+    is_flag=True,
+    help="Accept a backup that lacks finished tasks. Their idempotency keys no longer prevent duplicates.",
+)
+def restore(backup: Path, file: Path, peer_id: str | None, allow_incomplete: bool) -> None:
     """Create a new cluster from a backup.
 
     FILE is the cluster file, and ID names the peer to restore the backup on. Run this command on that peer's host. Its
@@ -229,7 +266,7 @@ def restore(backup: Path, file: Path, peer_id: str | None) -> None:
     peer_id = peer_id or config.peers[0].id
     validate(config, peer_id)
     with translate_storage_errors():
-        summary = restore_backup(config, peer_id, backup)
+        summary = restore_backup(config, peer_id, backup, allow_incomplete=allow_incomplete)
     _warn_about_lost_values(summary)
     click.echo(f"Restored {summary.live_tasks} unfinished and {summary.ended_tasks} finished tasks on {peer_id}.")
     if config.tls is not None or config.tokens is not None:

@@ -34,7 +34,7 @@ class _State:
     def __init__(self, ends: int, tombstones: list[int]) -> None:
         self.index = 0
         self.end_seq = ends
-        self.history_shares = {(False, "n"): HistoryShare(False, "n", [HistoryBlock(3, ends, 0)])}
+        self.history_shares = {(False, "n"): HistoryShare(False, "n", [HistoryBlock(3, ends, 0, 0)])}
         self.tasks: dict[TaskId, Task] = {}
         self.tombstones: dict[TaskId, Tombstone] = {TaskId(f"t{end}"): tombstone(row(end)) for end in tombstones}
 
@@ -70,7 +70,7 @@ class FakeReplica:
         self.raft = cast(Raft, _Raft())
         self.reactor = Reactor(10, 1 << 20)
         self.sent: list[Message] = []
-        self.ports.history.fill([row(end) for end in range(1, rows + 1)])
+        self.ports.history.append(1, [row(end) for end in range(1, rows + 1)])
         self.backfill = HistoryBackfill(self)
 
     def send(self, _to: PeerId, message: Message) -> bool:
@@ -114,19 +114,41 @@ def test_lagging_peer_reports_only_the_range_of_history_rows_that_it_has() -> No
     assert lagging.sent[1:] == []
 
 
+def test_page_whose_rows_all_await_deletion_does_not_end_the_transfer() -> None:
+    sender = FakeReplica(ends=20, rows=20, tombstones=[])
+    sender.settings = msgspec.structs.replace(sender.settings, history_page_bytes=500)
+    history = cast(SimHistory, sender.ports.history)
+    history._flush(0)
+    history.purge([(1, 10)])
+    receiver = FakeReplica(ends=20, rows=0, tombstones=[])
+    while not receiver.backfill.complete:
+        receiver.backfill.step(0.0)
+        sender.backfill.on_request("b", cast(HistoryRequest, receiver.sent[-1]))
+        receiver.backfill.on_reply("b", cast(HistoryReply, sender.sent[-1]))
+    assert sender.sent[0] == HistoryReply([], 0, 3)
+    assert receiver.ports.history.read_page(0, 20, 1 << 20).rows == [row(end) for end in range(11, 21)]
+
+
+def test_page_that_would_leave_a_gap_is_ignored() -> None:
+    replica = FakeReplica(ends=20, rows=10, tombstones=[])
+    replica.backfill.on_reply("b", HistoryReply([canonical(row(20))], 19, 20))
+    replica.backfill.step(0.0)
+    assert replica.sent == [HistoryRequest(10, 20)]
+
+
 def test_history_row_fetched_from_peer_wakes_request_waiting_for_that_task() -> None:
     replica = FakeReplica(ends=20, rows=10, tombstones=[])
     woken: list[Task | None] = []
     replica.reactor.wait(TaskId("t15"), woken.append)
     rows = [msgspec.msgpack.encode(row(end)) for end in range(11, 21)]
-    replica.backfill.on_reply("b", HistoryReply(rows, 20))
+    replica.backfill.on_reply("b", HistoryReply(rows, 10, 20))
     assert [task and task.id for task in woken] == ["t15"]
     assert replica.backfill.complete
 
 
 def test_peer_that_has_not_applied_the_index_of_a_fetched_history_still_serves_it() -> None:
     replica = FakeReplica(ends=11, rows=10, tombstones=[])
-    page = HistoryReply([canonical(row(11))], 11, index=7)
+    page = HistoryReply([canonical(row(11))], 10, 11, index=7)
     replica.backfill.on_reply("b", page)
     replica.backfill.step(0.0)
     assert not replica.backfill.complete
@@ -137,7 +159,7 @@ def test_peer_that_has_not_applied_the_index_of_a_fetched_history_still_serves_i
 def test_backfill_pauses_while_too_many_bytes_are_unwritten() -> None:
     replica = FakeReplica(ends=20, rows=10, tombstones=[])
     large = msgspec.structs.replace(row(11), result=bytes(replica.settings.history_backlog_bytes))
-    replica.backfill.on_reply("b", HistoryReply([msgspec.msgpack.encode(large)], 11))
+    replica.backfill.on_reply("b", HistoryReply([msgspec.msgpack.encode(large)], 10, 11))
     replica.backfill.step(0.0)
     assert replica.sent == []
     assert replica.backfill.wake_at() < 1.0
@@ -146,7 +168,7 @@ def test_backfill_pauses_while_too_many_bytes_are_unwritten() -> None:
 def test_rows_that_no_peer_has_count_as_lost_on_every_peer_unless_they_have_expired() -> None:
     first = FakeReplica(ends=20, rows=0, tombstones=[19, 20])
     for peer in "bc":
-        first.backfill.on_reply(peer, HistoryReply([], 0))
+        first.backfill.on_reply(peer, HistoryReply([], 0, 0))
     assert (first.backfill.complete, first.backfill.lost_rows) == (True, 16)
     second = FakeReplica(ends=20, rows=10, tombstones=[])
     first.backfill.on_request("b", HistoryRequest(10, 20))

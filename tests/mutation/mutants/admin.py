@@ -1,5 +1,7 @@
 """Deliberate bugs in leadership transfer, draining and backup."""
 
+from typing import Any
+
 from quorate.consensus.admin.backup import BackupService
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.leader.transfer import ManualTransfers, PendingTransfer, TransferPolicy
@@ -69,13 +71,14 @@ def delete_snapshot_during_backup(patch: Patcher) -> None:
 
 def back_up_outdated_snapshot(patch: Patcher) -> None:
     """Use the latest existing snapshot as the backup, even if it is older than the backup request."""
+    advance = BackupService._advance
 
-    def has_snapshot(service: BackupService, _index: int) -> bool:
-        newest = service._replica.raft.compaction.newest[0]
-        service._needed.setdefault(newest, set())
-        return newest > 0
+    def use_any_snapshot(service: BackupService, request: Any, now: float) -> object:
+        service.on_snapshot_begun()
+        request.capture.index = service._replica.raft.compaction.newest[0] or request.capture.index
+        return advance(service, request, now)
 
-    patch.setattr(BackupService, "_has_snapshot", has_snapshot)
+    patch.setattr(BackupService, "_advance", use_any_snapshot)
 
 
 def _nothing() -> None: ...

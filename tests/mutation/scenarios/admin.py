@@ -5,7 +5,7 @@ from io import BytesIO
 from msgspec.structs import replace
 
 from quorate.consensus.admin.backup import BackupStream, verify_backup
-from quorate.consensus.protocol.commands import Command, Pause, Resume
+from quorate.consensus.protocol.commands import Command, Pause, Refused, Resume
 from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.storage.backup_format import InvalidBackupError
@@ -183,13 +183,13 @@ def slow_backup_reader() -> None:
     cluster = ScenarioCluster(137, snapshot_entries=20, keep_entries=5)
     peer_id = cluster.others(cluster.leader())[0]
     before = cluster.write(peer_id, 40)
-    backups: list[BackupStream | None] = []
+    backups: list[BackupStream | Refused] = []
     cluster.run_until(lambda: not cluster.peer(peer_id).raft.unapplied, 5.0, "all entries are applied")
     cluster.peer(peer_id).backups.request(cluster.peer(peer_id).now() + 10.0, backups.append)
     cluster.world.wake(peer_id)
     cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
     backup = backups[0]
-    assert backup is not None
+    assert isinstance(backup, BackupStream)
     pieces = backup.chunks()
     read = [next(pieces), next(pieces)]
     cluster.write(peer_id, 80)

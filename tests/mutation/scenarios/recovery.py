@@ -7,7 +7,7 @@ from msgspec.structs import replace
 import quorate
 from quorate.consensus.admin.backup import BackupStream, verify_backup
 from quorate.consensus.admin.restore import force_new_cluster, restore_from_backup
-from quorate.consensus.protocol.commands import Command, OpenClientSession
+from quorate.consensus.protocol.commands import Command, OpenClientSession, Refused
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
@@ -41,11 +41,11 @@ def _recover(world: World, peer: PeerId) -> None:
 
 def _save_backup(cluster: ScenarioCluster) -> bytes:
     leader = cluster.peer(cluster.leader())
-    backups: list[BackupStream | None] = []
+    backups: list[BackupStream | Refused] = []
     leader.backups.request(leader.now() + 10.0, backups.append)
     cluster.world.wake(leader.id)
     cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
-    assert backups[0] is not None
+    assert isinstance(backups[0], BackupStream)
     return b"".join(backups[0].chunks())
 
 

@@ -1,5 +1,7 @@
 """Tests that large values are as durable as the log, are repaired, and are deleted when nothing needs them."""
 
+from io import BytesIO
+
 import pytest
 
 from quorate.consensus.admin.backup import BackupStream
@@ -9,6 +11,7 @@ from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.replica.blob_transfers import BlobTransfers
 from quorate.consensus.replica.history import HistoryGatedSnapshot
 from quorate.consensus.replica.proposer import Reply
+from quorate.consensus.storage.backup_format import find_failure
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.blobs import attach_blob
 from quorate.netsim.world.world import World
@@ -418,7 +421,7 @@ def test_backup_fails_if_a_value_of_its_snapshot_is_deleted_before_it_is_fetched
     peer = running(world, "c")
     assert world.run_until(lambda: bool(peer.machine.tasks), 5.0)
     (task,) = peer.machine.tasks
-    backups: list[BackupStream | None] = []
+    backups: list[BackupStream | Refused] = []
     with monkeypatch.context() as patch:
         if is_snapshot_pending:
             patch.setattr(HistoryGatedSnapshot, "chunk", lambda _snapshot, _size: b"")
@@ -428,6 +431,5 @@ def test_backup_fails_if_a_value_of_its_snapshot_is_deleted_before_it_is_fetched
         purge_only_task(world, task)
         assert world.run_until(lambda: blob not in peer.machine.blobs.records, 5.0)
     assert world.run_until(lambda: bool(backups), 5.0)
-    assert backups[0] is not None
-    with pytest.raises(FileNotFoundError):
-        b"".join(backups[0].chunks())
+    assert isinstance(backups[0], BackupStream)
+    assert f"could not fetch the large value {blob}" in find_failure(BytesIO(b"".join(backups[0].chunks())))

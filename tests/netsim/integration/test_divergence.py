@@ -84,7 +84,7 @@ class Cluster:
     def assert_healthy(self) -> None:
         assert all(peer.status().ready for peer in self.world.live_peers())
         assert len({self.machine(peer).state_hash for peer in "abc"}) == 1
-        first, *others = [host.history.rows_between(0, 1_000, 1 << 20) for host in self.world.hosts.values()]
+        first, *others = [host.history.read_page(0, 1_000, 1 << 20).rows for host in self.world.hosts.values()]
         assert others == [first, first]
 
 
@@ -191,10 +191,10 @@ def test_rollback_rebuilds_state_and_history_that_diverged_while_the_old_peer_wa
 def test_forced_recovery_rebuilds_the_state_and_history_of_a_faulty_release(cluster: Cluster) -> None:
     cluster.diverge_while_old_peer_is_down()
     cluster.install("a", CURRENT_RELEASE)
-    expected = cluster.world.hosts["a"].history.rows_between(0, 1_000, 1 << 20)
+    expected = cluster.world.hosts["a"].history.read_page(0, 1_000, 1 << 20).rows
     cluster.recover("b")
     cluster.install("b", CURRENT_RELEASE)
-    assert cluster.world.hosts["b"].history.rows_between(0, 1_000, 1 << 20) == expected
+    assert cluster.world.hosts["b"].history.read_page(0, 1_000, 1 << 20).rows == expected
     cluster.write("b")
 
 

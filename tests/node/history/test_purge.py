@@ -13,7 +13,7 @@ import pytest
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import SqliteHistory
 from quorate.node.history.reader import CountQuery, HistoryReader
-from quorate.scheduling.model.history import RetentionFloor
+from quorate.scheduling.model.history import HistoryPage, RetentionFloor
 from quorate.scheduling.model.task import Task
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor_at, wait_until_durable
 from tests.node.history.rows import row
@@ -33,7 +33,7 @@ async def test_purged_rows_are_hidden_immediately_and_deleted_later(harness: His
     history.purge([(2, 3), (9, 9)])
     assert history.find(row(2).id) is None
     assert history.find_key("default", "k9") is None
-    assert listed_end_seqs(history) == end_seqs(history.rows_between(0, 99, 1 << 20)) == [1, 4, 5, 6, 7, 8]
+    assert listed_end_seqs(history) == end_seqs(history.read_page(0, 99, 1 << 20).rows) == [1, 4, 5, 6, 7, 8]
     assert history.last_end() == 9
     await wait_until_durable(history)
     await wait_until(lambda: stored_end_seqs(harness) == [1, 4, 5, 6, 7, 8])
@@ -81,7 +81,7 @@ async def test_history_does_not_wait_to_backfill_rows_that_were_already_purged(
     history.append(1, [row(1)])
     history.purge([(2, 4)])
     assert history.last_end() == 4
-    history.fill([row(5)])
+    history.fill(HistoryPage([row(5)], 4, 5))
     assert (history.last_end(), listed_end_seqs(history)) == (5, [1, 5])
 
 
@@ -141,6 +141,6 @@ async def test_erasure_leaves_no_trace_of_purged_or_expired_rows(harness: Histor
     history.purge([(end, end) for end in sorted(gone) if end > 100])
     await history.erase(RetentionFloor(rows[99].ended_age, 0))
     assert find_files(tmp_path, b"secret") == []
-    assert history.rows_between(0, 2_000, 1 << 30) == [task for task in rows if task.end_seq not in gone]
+    assert history.read_page(0, 2_000, 1 << 30).rows == [task for task in rows if task.end_seq not in gone]
     history.append(2, [row(2_001)])
     assert (await harness.reopen()).last_end() == 2_001

@@ -32,7 +32,7 @@ async def test_records_are_found_by_name_number_and_task(harness: HistoryHarness
     assert history.records_of(TASK, 0, 10) == [rows[0], rows[3]]
     assert (history.records_of(TASK, 0, 1), history.records_of(TASK, 1, 1)) == ([rows[0]], [rows[3]])
     assert history.used_names(["new", "key", ""]) == {"key"}
-    assert history.rows_between(0, 9, 10_000) == rows[:4]
+    assert history.read_page(0, 9, 10_000).rows == rows[:4]
     assert history.last_end() == 5
 
 
@@ -46,8 +46,8 @@ async def test_each_share_is_pruned_by_its_own_floor_and_retention_period(harnes
     await wait_until_durable(history)
     floor = RetentionFloor(6_000, 0, {(True, "b"): 15})
     history.shrink(floor)
-    await wait_until(lambda: history.rows_between(0, 99, 1 << 20) == list(filter(floor.retains, rows)))
-    assert end_seqs(history.rows_between(0, 99, 1 << 20)) == [3, 4, 9, 10, 11, 12, 13, 14, 16]
+    await wait_until(lambda: history.read_page(0, 99, 1 << 20).rows == list(filter(floor.retains, rows)))
+    assert end_seqs(history.read_page(0, 99, 1 << 20).rows) == [3, 4, 9, 10, 11, 12, 13, 14, 16]
 
 
 async def test_lost_index_of_names_is_repaired_without_losing_a_record(harness: HistoryHarness) -> None:
@@ -65,4 +65,4 @@ async def test_lost_index_of_names_is_repaired_without_losing_a_record(harness: 
         """)
     history = harness.open()
     await wait_until(lambda: not history.unavailable_reason() and history.find_record("key") == rows[0])
-    assert history.rows_between(0, 9, 10_000) == rows
+    assert history.read_page(0, 9, 10_000).rows == rows

@@ -13,6 +13,7 @@ from quorate.node.history import SqliteHistory
 from quorate.node.history.database import corruption_error, open_for_writing
 from quorate.node.history.reader import HistoryReader
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
+from quorate.scheduling.model.history import HistoryPage
 from quorate.scheduling.model.task import State, Task
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, wait_until_durable
 from tests.node.history.rows import row
@@ -178,7 +179,7 @@ async def test_lost_rows_are_fetched_again(harness: HistoryHarness, damage: Dama
     history = harness.open(has_other_copies=True)
     await wait_for_repair(history)
     assert history.last_end() == 0
-    history.fill(ROWS)
+    history.fill(HistoryPage(ROWS, 0, ROWS[-1].end_seq))
     history = await harness.reopen()
     assert history.last_end() == len(ROWS)
     assert_finds_all(history)

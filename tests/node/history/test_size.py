@@ -50,9 +50,9 @@ async def test_files_stay_near_the_byte_limit(harness: HistoryHarness, count: in
     history.shrink(floor)
     await wait_until_durable(history)
     await wait_until(lambda: size_on_disk(harness) < 1.15 * LIMIT_BYTES + EMPTY_INDEX_BYTES)
-    await wait_until(lambda: history.rows_between(0, count, 1)[0].end_seq == first)
+    await wait_until(lambda: history.read_page(0, count, 1).rows[0].end_seq == first)
     assert size_on_disk(harness) > 0.6 * LIMIT_BYTES
-    assert end_seqs(history.rows_between(0, count, 10 * MIB)) == list(range(first, count + 1))
+    assert end_seqs(history.read_page(0, count, 10 * MIB).rows) == list(range(first, count + 1))
 
 
 @pytest.mark.slow
@@ -131,7 +131,7 @@ async def test_queries_read_only_about_one_page_of_large_rows(harness: HistoryHa
         await wait_until_durable(history)
     tracemalloc.start()
     try:
-        assert end_seqs(history.rows_between(0, 60, MIB)) == [1, 2, 3, 4, 5]
+        assert end_seqs(history.read_page(0, 60, MIB).rows) == [1, 2, 3, 4, 5]
         assert len(history.list_ended(TaskFilter(), SeqRange(), 1_000, NO_FLOOR)) == 17
         assert not is_durable or tracemalloc.get_traced_memory()[1] < 6 * MIB
     finally:

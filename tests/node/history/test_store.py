@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import FILE_NAME, HistoryError
+from quorate.scheduling.model.history import HistoryPage
 from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import State, Task, TaskId
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor_at, wait_until_durable
@@ -27,7 +28,7 @@ async def test_appended_row_is_readable_immediately_and_after_restart(harness: H
     history.advance(10)
     assert history.find(ended.id) == history.find_key("default", "k") == ended
     assert history.list_ended(TaskFilter(), SeqRange(below=99), 10, NO_FLOOR) == [ended]
-    assert history.rows_between(0, 9, 1000) == [ended]
+    assert history.read_page(0, 9, 1000).rows == [ended]
     assert (history.readable_index(), history.last_end(), history.backlog()) == (0, 1, 1)
     await wait_until_durable(history)
     assert history.readable_index() == 10
@@ -81,7 +82,7 @@ async def test_log_replay_is_idempotent(harness: HistoryHarness) -> None:
     history.append(2, [row(2), row(3)])
     assert history.backlog() == 1
     await wait_until_durable(history)
-    assert end_seqs(history.rows_between(0, 10, 10_000)) == [1, 2, 3]
+    assert end_seqs(history.read_page(0, 10, 10_000).rows) == [1, 2, 3]
 
 
 async def test_replaying_raft_log_fails_if_history_database_belongs_to_another_cluster(harness: HistoryHarness) -> None:
@@ -103,7 +104,7 @@ async def test_most_recent_row_is_returned_for_task_that_finished_more_than_once
     assert history.find(TaskId("t")) == done
     await wait_until_durable(history)
     assert history.find(TaskId("t")) == done
-    history.fill([failed])
+    history.fill(HistoryPage([failed], 0, failed.end_seq))
     await wait_until_durable(history)
     assert history.find(TaskId("t")) == done
     assert end_seqs(history.list_ended(TaskFilter(), SeqRange(below=99), 10, NO_FLOOR)) == [2, 3]
@@ -153,9 +154,9 @@ async def test_prune_deletes_only_rows_older_than_retention_cutoff(harness: Hist
     history.append(1, [row(end) for end in range(1, 2001)])
     await wait_until_durable(history)
     history.shrink(floor_at(1200, 0))
-    await wait_until(lambda: history.rows_between(0, 3000, 1)[0].end_seq == 1201)
+    await wait_until(lambda: history.read_page(0, 3000, 1).rows[0].end_seq == 1201)
     history.shrink(floor_at(0, 1_999_000))
-    await wait_until(lambda: end_seqs(history.rows_between(0, 3000, 10_000)) == [2000])
+    await wait_until(lambda: end_seqs(history.read_page(0, 3000, 10_000).rows) == [2000])
     assert history.last_end() == 2000
     history = await harness.reopen()
     assert history.last_end() == 2000
@@ -172,15 +173,27 @@ async def test_history_tracks_gap_left_by_raft_snapshot_until_missing_rows_are_b
     assert history.last_end() == 2
     history = await harness.reopen()
     assert history.last_end() == 2
-    history.fill([row(3), row(5)])
+    history.fill(HistoryPage([row(3), row(5)], 2, 5))
     assert history.last_end() == 5
-    history.fill([row(3), row(5)])
-    history.fill([row(9)])
+    history.fill(HistoryPage([row(3), row(5)], 2, 5))
+    history.fill(HistoryPage([], 5, 7))
+    assert history.last_end() == 7
+    history.fill(HistoryPage([row(9)], 7, 9))
     assert history.last_end() == 11
     await wait_until_durable(history)
-    assert end_seqs(history.rows_between(2, 10, 10_000)) == [3, 5, 9, 10]
+    assert end_seqs(history.read_page(2, 10, 10_000).rows) == [3, 5, 9, 10]
     history = await harness.reopen()
     assert history.last_end() == 11
+
+
+async def test_fetched_page_of_rows_that_are_present_does_not_claim_the_next_row(harness: HistoryHarness) -> None:
+    """The history would then skip that row as a duplicate when its task ends."""
+    history = harness.open()
+    history.append(9, [row(3), row(4)])
+    history.fill(HistoryPage([row(1), row(2), row(3)], 0, 3))
+    history.fill(HistoryPage([row(4)], 3, 4))
+    history.append(10, [row(5)])
+    assert end_seqs(history.read_page(0, 9, 10_000).rows) == [1, 2, 3, 4, 5]
 
 
 async def test_paging_through_a_row_range_returns_every_row_in_order(harness: HistoryHarness) -> None:
@@ -189,11 +202,11 @@ async def test_paging_through_a_row_range_returns_every_row_in_order(harness: Hi
     await wait_until_durable(history)
     history.append(2, [row(end) for end in range(1001, 1101)])
     received: list[int] = []
-    while page := history.rows_between(received[-1] if received else 0, 1100, 100_000):
+    while page := history.read_page(received[-1] if received else 0, 1100, 100_000).rows:
         assert len(page) < 300
         received += end_seqs(page)
     assert received == list(range(1, 1101))
-    assert end_seqs(history.rows_between(0, 1100, 1)) == [1]
+    assert end_seqs(history.read_page(0, 1100, 1).rows) == [1]
 
 
 async def test_corrupt_database_is_left_untouched_and_is_recreated_once_the_user_deletes_it(
@@ -296,7 +309,7 @@ async def test_rows_reported_as_durable_survive_kill_9(harness: HistoryHarness) 
     reported_index = await asyncio.to_thread(kill_writer, harness.directory)
     history = harness.open()
     assert history.last_end() >= history.readable_index() >= reported_index
-    assert end_seqs(history.rows_between(0, history.last_end(), 1 << 30)) == list(range(1, history.last_end() + 1))
+    assert end_seqs(history.read_page(0, history.last_end(), 1 << 30).rows) == list(range(1, history.last_end() + 1))
     assert not harness.failures
 
 

@@ -128,7 +128,9 @@ class FakeBackup(BackupStream):
             state.append(writer.chunk(chunk))
         state.append(writer.end())
         self.header = backup_format.BackupHeader(1, "1", peer.cluster, ME, START_MS, peer.machine.index, writer.size)
-        self._all = list(backup_format.write(self.header, state, [list(peer.history.values())]))
+        rows = peer.ports.history.read_page(0, peer.machine.end_seq, 1 << 30).rows
+        self._all = list(backup_format.write(self.header, state, [rows]))
+        self.failure = ""
         self.closed = False
 
     def chunks(self) -> Iterator[bytes]:
@@ -143,7 +145,7 @@ class FakeBackupManager:
         self._peer = peer
         self.backups: list[FakeBackup] = []
 
-    def request(self, _deadline: float, reply: Callable[[BackupStream | None], None]) -> None:
+    def request(self, _deadline: float, reply: Callable[[BackupStream], None]) -> None:
         self.backups.append(FakeBackup(self._peer))
         reply(self.backups[-1])
 
@@ -592,7 +594,7 @@ class FakePeer:
         self.raft.applied_index = self._index
         self.leases.on_applied(self.machine, change)
         self.history.update((row.id, row) for row in change.ended)
-        self.ports.history.fill(change.history_rows)
+        self.ports.history.append(self.machine.index, change.history_rows)
         self.on_expired_early(change.expired_early)
         self.reactor.publish(self._index, change.events)
         self.reactor.wake_readers(change.published)
