@@ -19,6 +19,7 @@ from quorate.consensus.fsm.records.coordination import (
 )
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, encode
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.levels import NEWEST
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.scheduling.model.task import Count, Task
@@ -32,7 +33,7 @@ class CorruptStateError(InvalidSnapshotError):
 
 class StateHeader(msgspec.Struct, frozen=True, array_like=True):
     version: int
-    index: Count
+    index: Index
     state_hash: bytes
     counts: dict[str, Count]
     """Number of records in each non-empty table."""

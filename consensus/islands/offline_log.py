@@ -28,6 +28,7 @@ from quorate.consensus.storage.files import DAMAGED_PREFIX
 from quorate.consensus.storage.wal_format import SECTOR
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import TaskId
+from quorate.scheduling.model.types import Ms
 
 PREFIX = "island-"
 MAX_RESULTS = 20_000
@@ -41,7 +42,7 @@ class OfflineRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
     result: OfflineResult | None = None
     seen: tuple[PeerId, ...] = ()
-    healed_ms: int = 0
+    healed_ms: Ms = 0
 
 
 class EpisodeLog:

@@ -35,7 +35,7 @@ from quorate.conversion.blobs import BlobId, find_blobs
 from quorate.scheduling.model.hlc import to_datetime
 from quorate.scheduling.model.hooks import OutboxDelivery
 from quorate.scheduling.model.task import NewTask, TaskId
-from quorate.scheduling.model.types import MAX_MS
+from quorate.scheduling.model.types import MAX_MS, Count, Ms
 
 PREFIX = "outbox-"
 LAST = "outbox.last"
@@ -96,8 +96,8 @@ class RemoteSubmission(msgspec.Struct, frozen=True, array_like=True, forbid_unkn
 class OutboxEntry(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """One submission in the outbox."""
 
-    number: int
-    accepted_ms: int
+    number: Count
+    accepted_ms: Ms
     """The time at which the submission was stored in the outbox, according to this peer's wall clock."""
     tasks: tuple[NewTask, ...]
     """The submitted tasks. Cleared once the entry is delivered or rejected."""
@@ -107,7 +107,7 @@ class OutboxEntry(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     If the cluster already has a task with the same idempotency key, that task's ID is used instead on delivery.
     """
     state: OutboxState = "waiting"
-    settled_ms: int = 0
+    settled_ms: Ms = 0
     task_ids: tuple[TaskId, ...] = ()
     """The final task IDs, in submission order."""
     reason: str = ""

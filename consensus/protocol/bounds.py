@@ -20,9 +20,12 @@ from quorate.scheduling.model.types import MAX_TOKEN
 
 Term = Annotated[int, Meta(ge=0, le=1 << 48)]
 Index = Annotated[int, Meta(ge=0, le=1 << 48)]
+"""A log index. It has the range of a `Count`, in which the task model stores versions that derive from it."""
 Level = Annotated[int, Meta(ge=0, le=1_000_000)]
 RequestId = Annotated[int, Meta(ge=0)]
 """A number that the recipient only compares or repeats."""
+WalPosition = Annotated[int, Meta(ge=0)]
+"""A segment number of the write-ahead log and an offset in it, packed into one ordered integer."""
 MonotonicTime = Annotated[float, Meta(ge=0, le=1 << 36)]
 """A reading of a monotonic clock in seconds. NaN and infinity are out of range."""
 

@@ -33,6 +33,7 @@ from quorate.consensus.protocol.bounds import (
     RequestId,
     StateHash,
     Term,
+    WalPosition,
 )
 from quorate.consensus.protocol.commands.coordination import MAX_KEEPALIVES, SessionId
 from quorate.consensus.protocol.commands.resources import BlobName
@@ -56,8 +57,6 @@ Peers = Annotated[tuple[Name, ...], Meta(max_length=4 * MAX_MEMBERS)]
 """Peer IDs, which can include peers that have left the cluster."""
 Entry = tuple[Annotated[bytes, Meta(min_length=1, max_length=MAX_ENTRY_BYTES + 1)], Index, Term]
 """A (command, index, term) tuple, in PySyncObj's format. The command's first byte gives its type."""
-WalPosition = Annotated[int, Meta(ge=0)]
-"""How far the sender has flushed its write-ahead log. The recipient only repeats it in a `DiskMark`."""
 
 
 class DiskMark(msgspec.Struct, frozen=True, array_like=True):

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from quorate.scheduling.model.task import Count
+from quorate.scheduling.model.task import Count, Ms
 
 MAX_LINE_BYTES = 32 * 1024
 MAX_SOURCE_CHARS = 128
@@ -16,8 +16,6 @@ MAX_PROGRESS = 1 << 53
 MAX_PROGRESS_MESSAGE_CHARS = 200
 
 LineLevel = Literal["debug", "info", "warning", "error", "critical"]
-UnixMs = Annotated[int, Meta(ge=0, le=1 << 47)]
-"""A Unix time in milliseconds that `datetime` can represent."""
 Amount = Annotated[float, Meta(ge=0, le=MAX_PROGRESS)]
 
 
@@ -28,7 +26,7 @@ class LogLine(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The position in the attempt's output, from 1. A gap in the numbers means that lines were dropped."""
     offset: Count
     """The total size in bytes of the earlier lines, including dropped ones."""
-    at_ms: UnixMs
+    at_ms: Ms
     level: LineLevel
     source: Annotated[str, Meta(max_length=MAX_SOURCE_CHARS)]
     """`stdout`, `stderr` or the name of a logger."""
@@ -45,7 +43,7 @@ class LogPage(msgspec.Struct, frozen=True, array_like=True):
     """The number and the end offset of the stored line before `lines`, or zeros if there is none."""
     last_number: Count = 0
     """The number of the attempt's latest line, or 0 if no line is stored."""
-    expired_until_ms: UnixMs = 0
+    expired_until_ms: Ms = 0
     """The logs of attempts that started at or before this time may have been deleted."""
 
 
@@ -55,4 +53,4 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     done: Amount
     total: Amount | None
     message: Annotated[str, Meta(max_length=MAX_PROGRESS_MESSAGE_CHARS)]
-    at_ms: UnixMs
+    at_ms: Ms

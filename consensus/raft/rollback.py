@@ -17,12 +17,12 @@ Invariants:
 
 from collections.abc import Callable
 
+from quorate.consensus.protocol.bounds import WalPosition
 from quorate.consensus.protocol.members import directory_of, generation_of, majority_of, next_disk_id
 from quorate.consensus.protocol.messages import DiskMark, Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.context import RaftComponent, RaftCore
 from quorate.consensus.raft.core.identity import MAX_RUNS, next_incarnation
-from quorate.consensus.storage.wal_format import Position
 
 
 class RollbackDetector(RaftComponent):
@@ -31,7 +31,7 @@ class RollbackDetector(RaftComponent):
         self._marks = dict(self._voters.identity.marks)
         self._claimed: dict[PeerId, DiskMark] = {}
         """The mark in each peer's last accepted handshake."""
-        self._positions: dict[PeerId, Position] = {}
+        self._positions: dict[PeerId, WalPosition] = {}
         """The latest position that each peer has reported since its mark was recorded."""
         self._is_saving = False
         self.witness: PeerId | None = None
@@ -71,7 +71,7 @@ class RollbackDetector(RaftComponent):
             self._marks = {known: mark for known, mark in self._marks.items() if known in contacts}
             self._voters.update(marks=dict(self._marks))
 
-    def record_position(self, peer: PeerId, flushed: Position) -> None:
+    def record_position(self, peer: PeerId, flushed: WalPosition) -> None:
         """Record the position in a message, unless it may come from another process than the peer's mark."""
         if peer in self._wire.connected and flushed > self._positions.get(peer, flushed):
             self._positions[peer] = flushed

@@ -18,13 +18,14 @@ from zlib import crc32
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.levels import pack
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.storage.snapshot import FRAME, MAX_FRAME_PAYLOAD, encode_frame
 from quorate.scheduling.model.history import HistoryRow, decode_row
-from quorate.scheduling.model.types import Instant
+from quorate.scheduling.model.types import Count, Instant, Ms
 
 MAGIC = b"QRTSAVE1"
 VERSION = 1
@@ -46,9 +47,9 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     quorate_version: str
     cluster: str
     peer: str
-    at_ms: int
-    index: int
-    state_bytes: int
+    at_ms: Ms
+    index: Index
+    state_bytes: Count
     lineage: Lineage = Lineage()
     age: Instant = 0
     """The cluster's age at the time of the backup. In an idle cluster, rows have expired since the last log entry."""

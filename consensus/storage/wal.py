@@ -13,6 +13,7 @@ import functools
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import WalPosition
 from quorate.consensus.protocol.failpoints import NO_FAILPOINTS, Failpoints
 from quorate.consensus.protocol.ports import Create, DiskOp, Remove, Write
 from quorate.consensus.storage.files import file_number
@@ -26,7 +27,6 @@ from quorate.consensus.storage.wal_format import (
     SECTOR,
     TRUNCATE,
     VOTE,
-    Position,
     SegmentHeader,
     StateDigest,
     encode_header,
@@ -64,7 +64,7 @@ class WalTail(msgspec.Struct, frozen=True):
     last_term: int
     term: int
     vote: str | None
-    mark: Position
+    mark: WalPosition
     """The position up to which the previous process is known to have flushed."""
     rewrites: tuple[Write, ...]
     """Writes that repeat data found at startup, because it may be only in the page cache and not on disk."""

@@ -19,7 +19,7 @@ from zlib import crc32
 
 import msgspec
 
-from quorate.consensus.protocol.bounds import Index, Term
+from quorate.consensus.protocol.bounds import Index, Term, WalPosition
 from quorate.consensus.protocol.codec import DECODE_ERRORS
 from quorate.consensus.protocol.levels import pack
 from quorate.scheduling.model.types import Count
@@ -29,8 +29,6 @@ MAGIC = b"QRTJRNL1"
 
 ENTRY, TRUNCATE, VOTE, RESET, COMMIT = 1, 2, 3, 4, 5
 
-Position = int
-"""A segment number and an offset, packed into one ordered integer."""
 
 _LENGTH_AND_CHECK = struct.Struct("<II")
 _REST = struct.Struct("<BB2xIQ")
@@ -61,11 +59,11 @@ def _xor_table(mask: int) -> bytes:
     return bytes(value ^ mask for value in range(256))
 
 
-def position(segment: int, offset: int) -> Position:
+def position(segment: int, offset: int) -> WalPosition:
     return segment << 32 | offset
 
 
-def segment_of(at: Position) -> int:
+def segment_of(at: WalPosition) -> int:
     return at >> 32
 
 
@@ -74,7 +72,7 @@ def record_bytes(payload_bytes: int) -> int:
     return HEADER_BYTES + (payload_bytes | 7) + 1
 
 
-def encode_record(kind: int, payload: bytes, at: Position, mark: Position) -> bytes:
+def encode_record(kind: int, payload: bytes, at: WalPosition, mark: WalPosition) -> bytes:
     check = crc32(payload)
     if mask := _mask_for(payload, at & 0xFFFFFFFF) if _ZERO_SECTOR in payload else 0:
         payload = payload.translate(_xor_table(mask))
@@ -84,7 +82,7 @@ def encode_record(kind: int, payload: bytes, at: Position, mark: Position) -> by
     return b"".join((head, rest, payload, TRAILER[length & 7 :]))
 
 
-def _header_check(at: Position, length: int, rest: bytes) -> int:
+def _header_check(at: WalPosition, length: int, rest: bytes) -> int:
     return crc32(rest, crc32(_POSITION.pack(at), length))
 
 
@@ -104,7 +102,7 @@ def _mask_for(payload: bytes, offset: int) -> int:
 class WalRecord(msgspec.Struct, frozen=True):
     kind: int
     payload: bytes
-    mark: Position
+    mark: WalPosition
     end: int
     """The offset of the first byte after the record."""
 
@@ -153,7 +151,7 @@ def _has_zero_sector(data: bytes, start: int, end: int) -> bool:
     return False
 
 
-def highest_mark_after(data: bytes, segment: int, offset: int) -> Position:
+def highest_mark_after(data: bytes, segment: int, offset: int) -> WalPosition:
     """Return the furthest log position that any valid record after `offset` reports as flushed, or 0."""
     greatest = 0
     end = len(data.rstrip(b"\0"))
@@ -180,7 +178,7 @@ class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
     """The offset at which the records of the previous segment end."""
     size: Count
     """The preallocated size of the file."""
-    mark: Position
+    mark: WalPosition
     last_index: Index
     last_term: Term
     """The term of the last entry before this segment."""

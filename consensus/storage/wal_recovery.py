@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import WalPosition
 from quorate.consensus.protocol.ports import Disk, Write
 from quorate.consensus.storage.wal import EMPTY, Segment, WalTail, segment_name, segment_number
 from quorate.consensus.storage.wal_format import (
@@ -26,7 +27,6 @@ from quorate.consensus.storage.wal_format import (
     VOTE,
     CorruptRecord,
     MissingRecord,
-    Position,
     SegmentHeader,
     StateDigest,
     WalRecord,
@@ -77,7 +77,7 @@ class _SegmentFile(msgspec.Struct):
     header: SegmentHeader
 
 
-def recover(disk: Disk, cluster: str, disk_id: str, covered: int, flushed: Position) -> RecoveredLog:
+def recover(disk: Disk, cluster: str, disk_id: str, covered: int, flushed: WalPosition) -> RecoveredLog:
     """Read the write-ahead log from disk.
 
     Args:
@@ -123,7 +123,7 @@ def _read(disk: Disk, names: list[str]) -> Iterator[_SegmentFile]:
             raise CorruptWalError(name, 0, "the segment header is missing")
 
 
-def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: Position) -> list[_SegmentFile]:
+def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: WalPosition) -> list[_SegmentFile]:
     """Return the newest unbroken sequence of segments, oldest first.
 
     A crash during a write can leave a segment whose predecessor has no header. Such a segment was never flushed, so it
@@ -141,7 +141,7 @@ def _newest_chain(files: dict[int, _SegmentFile], covered: int, flushed: Positio
     return []
 
 
-def _highest_mark(file: _SegmentFile) -> Position:
+def _highest_mark(file: _SegmentFile) -> WalPosition:
     return max(file.header.mark, highest_mark_after(file.data, file.number, SECTOR - 8))
 
 
@@ -155,7 +155,7 @@ def _check_owner(file: _SegmentFile, cluster: str, disk_id: str) -> None:
 
 
 class _WalReplay:
-    def __init__(self, chain: list[_SegmentFile], names: list[str], flushed: Position) -> None:
+    def __init__(self, chain: list[_SegmentFile], names: list[str], flushed: WalPosition) -> None:
         self._chain = chain
         self._names = names
         first = chain[0].header

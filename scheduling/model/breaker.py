@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import msgspec
 
+from quorate.scheduling.model.types import Count
+
 WINDOW_BUCKETS = 10
 """Ten buckets keep a breaker's record small and its counts accurate to a tenth of the window."""
 
@@ -60,9 +62,9 @@ DEFAULT_PEER_RULE = BreakerRule(failures=20, percent=80)
 class WindowBucket(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """Outcome counts for one tenth of the window. `number` counts such tenths since the cluster's start."""
 
-    number: int
-    succeeded: int = 0
-    failed: int = 0
+    number: Count
+    succeeded: Count = 0
+    failed: Count = 0
 
 
 class WindowTotals(NamedTuple):

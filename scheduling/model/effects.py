@@ -20,7 +20,7 @@ from quorate.scheduling.model.limits import (
     Party,
     RetentionMs,
 )
-from quorate.scheduling.model.types import Count, FencingToken, KvVersion, Ms
+from quorate.scheduling.model.types import Count, FencingToken, HlcTimestamp, KvVersion, Ms
 
 CHECKSUM_BYTES = 16
 ATOMIC_MAX = 10_000
@@ -121,7 +121,7 @@ class SavedCheckpoint(msgspec.Struct, array_like=True, gc=False, forbid_unknown_
     number: Count
     attempt: Count
     fence: FencingToken
-    stamp: int
+    stamp: HlcTimestamp
     state: bytes
     checksum: bytes
     rejected: str = ""

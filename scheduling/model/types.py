@@ -1,5 +1,8 @@
 """Basic types of the task model: IDs, times, bounded integers, states, errors and the W3C `traceparent`.
 
+Invariant: a quantity has the same type in every record and message. msgspec checks bounds only while it decodes, so a
+value that is copied to a field with a narrower type is written without an error, and can never be read.
+
 The format of `traceparent` is defined at https://www.w3.org/TR/trace-context/.
 """
 
@@ -21,7 +24,8 @@ The upper bound ensures that the sum of a few such values can still be encoded.
 """
 Instant = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 """A point in time in milliseconds. Its upper bound is above that of `Ms`, so that a time plus a duration fits."""
-Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
+MAX_COUNT = 1 << 48
+Count = Annotated[int, msgspec.Meta(ge=0, le=MAX_COUNT)]
 """A non-negative counter, such as a sequence number or attempt number."""
 MAX_TOKEN = (1 << 53) - 1
 FencingToken = Annotated[int, msgspec.Meta(ge=0, le=MAX_TOKEN)]

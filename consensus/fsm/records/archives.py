@@ -4,6 +4,7 @@ import msgspec
 
 from quorate.consensus.fsm.records.kv import TaskCheckpoints
 from quorate.consensus.fsm.records.workflows import JournalChunk, WorkflowRecord
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.commands import FinishedDependency
 from quorate.scheduling.model.history import ArchivedRecord
 from quorate.scheduling.model.types import Count, Instant, TaskId
@@ -23,7 +24,7 @@ class RecentRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbi
     """Keeps an archived record in the replicated state until every peer has it in its history, like a tombstone."""
 
     row: ArchivedRecord
-    index: Count
+    index: Index
     """The index of the log entry that created the record."""
     until_elapsed: Instant
 

@@ -7,6 +7,7 @@ from typing import TypeVar
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Counts, LargeGroups, SortedIndex, SortedSet
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.conversion.blobs import BlobId, find_blobs, namespace_of, size_of
 from quorate.scheduling.model.footprint import Footprint
@@ -17,7 +18,7 @@ K = TypeVar("K", bound=Hashable)
 
 class BlobRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     id: BlobName
-    index: Count
+    index: Index
     """The log index at which the blob was registered."""
     holders: dict[str, str] = {}
     """The peers that have a flushed copy, each with the ID of the disk that it is on."""

@@ -14,8 +14,9 @@ from quorate.consensus.protocol.levels import pack
 from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.options import OnConflict, PartitionOptions
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, State, TaskError, TaskId
+from quorate.scheduling.model.types import Ms
 
-EpisodeKey = tuple[str, int]
+EpisodeKey = tuple[str, Ms]
 """(peer ID, time at which the peer lost quorum)."""
 
 Cause = Literal["running", "ended", "cancelled", "deadline", "key_reused", "gone"]

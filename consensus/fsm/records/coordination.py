@@ -14,10 +14,11 @@ from typing import Literal
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Counts, Groups, LargeGroups, Lookup, SortedIndex, SortedSet
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.commands.coordination import Voter
 from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, Task, attempt_owner_id
-from quorate.scheduling.model.types import FencingToken
+from quorate.scheduling.model.types import FencingToken, Priority
 from quorate.scheduling.policy.votes import Choice, Tally, VoteRule
 
 MAX_PER_ATTEMPT = 16
@@ -39,7 +40,7 @@ class ClientSession(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
 
     id: str
     ttl_ms: Ms
-    opened_index: Count
+    opened_index: Index
     """The index of the log entry that last opened or renewed the session. An expiry must name it."""
     opened_elapsed: Ms
     """The cluster monotonic time of that entry."""
@@ -84,7 +85,7 @@ class Primitive(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields
     """
     broken: ForcedRelease | None = None
     """The most recent forced release."""
-    ring_position: int = 0
+    ring_position: Priority = 0
     """For a token ring, whose members hold the lock in turn, the position of the member that held it last."""
 
     @property
@@ -105,7 +106,7 @@ class LockTicket(msgspec.Struct, array_like=True, gc=False, forbid_unknown_field
     keys: list[str]
     """Idempotency keys of the owner's requests for this lock, one per reentrant acquisition."""
     share: Count
-    priority: int
+    priority: Priority
     """Priority in the wait queue, including any priority inherited from the waiters for this owner's other locks."""
     until: Instant
     """Cluster monotonic time (ms) at which a waiter times out or a holder reaches its maximum hold time. 0 means never.

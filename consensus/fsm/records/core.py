@@ -9,12 +9,13 @@ from typing import Literal
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index, Term
 from quorate.consensus.protocol.commands import Applied, PeerDescriptor, Slots
 from quorate.consensus.protocol.commands.cluster import ShardGroup
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.journal import Ended
-from quorate.scheduling.model.options import Throttle
+from quorate.scheduling.model.options import Amount, Throttle
 from quorate.scheduling.model.task import Count, HlcTimestamp, Instant, Ms, State, Task, TaskId, UniqueKey
 from quorate.scheduling.model.types import FencingToken, KvVersion
 
@@ -22,8 +23,8 @@ from quorate.scheduling.model.types import FencingToken, KvVersion
 class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
     """Global counters and clocks. Only `stamp` and `adjustments` can decrease."""
 
-    index: Count = 0
-    term: Count = 0
+    index: Index = 0
+    term: Term = 0
     elapsed: Ms = 0
     stamp: HlcTimestamp = 0
     seq: Count = 0
@@ -32,7 +33,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """The most recently issued fencing token."""
     end_seq: Count = 0
     """Number of rows added to the history: ended tasks and archived records."""
-    lookup_floor: Count = 0
+    lookup_floor: Index = 0
     """The log index that a peer must have applied for its search of the task history to be up to date.
 
     Ended tasks are eventually removed from the replicated state and remain only in each peer's history. This is the
@@ -52,7 +53,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """The cluster's feature level, a version number. The log contains no command that needs a higher level."""
     id_key: bytes = b""
     """The secret that makes derived IDs unpredictable. The first peer that opens a session sets it."""
-    recovered_index: Count = 0
+    recovered_index: Index = 0
     """Client sessions opened before this log index belong to a cluster that was recovered or restored since."""
     history_expired_early: Count = 0
     """Number of tasks and named records, other than failures, that a lack of capacity has removed from the history."""
@@ -65,7 +66,7 @@ class StateCounters(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fi
     """The recent builds of Quorate, in the order in which the cluster first ran them."""
     peer_builds: dict[str, str] = {}
     """The build with which each peer last opened its session."""
-    erasure_index: Count = 0
+    erasure_index: Index = 0
     """The log index of the latest `StartErasure`, or 0."""
     erased_disks: dict[str, str] = {}
     """The peers that have completed that erasure, each with the ID of its disk."""
@@ -81,7 +82,7 @@ class PeerSession(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     peer: str
     incarnation: Count
     ttl_ms: Ms
-    opened_index: Count
+    opened_index: Index
     """The index of the log entry that last opened the session. An expiry must name it."""
     info: PeerDescriptor
     slots: Slots
@@ -101,7 +102,7 @@ class StoppingAttempt(msgspec.Struct, array_like=True, forbid_unknown_fields=Tru
     namespace: str
     throttle: str | None
     unique_key: UniqueKey | None
-    requires: dict[str, int]
+    requires: dict[str, Amount]
     needs_stack: bool
     """Whether the task's error still lacks the handler's stack, which the peer is about to report."""
     call: tuple[TaskId, Ended] | None = None
@@ -129,7 +130,7 @@ class Tombstone(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields
     digest: bytes
     state: State
     result: bytes | None
-    index: Count
+    index: Index
     """Index of the log entry in which the task ended."""
     end_seq: Count
     until_elapsed: Instant
@@ -172,7 +173,7 @@ class ProposalResults(msgspec.Struct, array_like=True, forbid_unknown_fields=Tru
 
     peer: str
     incarnation: Count
-    index: Count
+    index: Index
     results: list[tuple[Count, Applied]]
 
 
@@ -293,7 +294,7 @@ class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     """SHA-256 digest of the token's secret."""
     uses: Count
     """Total number of peers that may join with this token."""
-    until_age: Count
+    until_age: Instant
     """The age of the cluster (ms) at which the token expires, so that a clock correction cannot extend it."""
     role: Literal["voter", "nonvoter"]
     by: str
@@ -309,7 +310,7 @@ class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid
     """This Raft group."""
     is_active: bool
     """False while a new default shard has not yet seen that the other shards accept it as the default."""
-    recovery_ms: int = 0
+    recovery_ms: Ms = 0
     """The time of the latest recovery or restore after which this shard has read the other shards' records."""
     revision: Count = 0
     """Increases whenever the owner of a namespace changes, so that peers can cache what they derive from the owners."""

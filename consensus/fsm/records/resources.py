@@ -7,7 +7,7 @@ Invariants:
 - Field order is the storage format, so only append fields.
 """
 
-from typing import Literal
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -32,7 +32,7 @@ class VirtualTime(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fiel
     kind: str
     namespace: str
     queue: str
-    virtual_time: int
+    virtual_time: Annotated[int, msgspec.Meta(ge=0)]
 
 
 class NamespaceRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True):

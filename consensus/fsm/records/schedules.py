@@ -9,6 +9,7 @@ from collections.abc import Mapping
 import msgspec
 
 from quorate.consensus.fsm.records.sorted_index import Groups, LargeGroups, Lookup, SortedIndex, SortedSet
+from quorate.consensus.protocol.bounds import Index
 from quorate.scheduling.cron.schedule import FiredSpan, QueuedOccurrence, ScheduleSpec
 from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, Task, TaskId
@@ -34,7 +35,7 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     namespace: str
     name: str
     spec: ScheduleSpec
-    generation: Count
+    generation: Index
     """The schedule's version: the log index of its last change. Commands based on an older version are rejected."""
     next_ms: Ms
     """Time of the next occurrence, or 0 if there is none."""

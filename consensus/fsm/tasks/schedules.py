@@ -57,7 +57,7 @@ from quorate.scheduling.messages import Detail, coded
 from quorate.scheduling.model.configs import apply_config
 from quorate.scheduling.model.hlc import format_rfc3339
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
-from quorate.scheduling.model.types import MAX_MS
+from quorate.scheduling.model.types import MAX_COUNT, MAX_MS
 
 MAX_SCHEDULES = 10_000
 MAX_LIVE = 100
@@ -186,7 +186,7 @@ def fire(store: Store, command: FireSchedule) -> None:
         if command.due_ms:
             _set_next(store, schedule, command.next_ms, last_ms)
     if command.missed:
-        schedule.missed += command.missed
+        schedule.missed = min(schedule.missed + command.missed, MAX_COUNT)
         _emit(store, schedule, "missed", command.due_ms, command.missed)
 
 

@@ -7,7 +7,7 @@ from typing import Annotated, Literal, Self
 
 import msgspec
 
-from quorate.consensus.protocol.bounds import MAX_MEMBERS, Build, Identifier, PeerName
+from quorate.consensus.protocol.bounds import MAX_MEMBERS, Build, Identifier, Index, PeerName
 from quorate.consensus.protocol.commands.coordination import Text
 from quorate.consensus.protocol.commands.entry import LogStruct, SessionCommand
 from quorate.scheduling.cron.schedule import DeclaredSchedule
@@ -16,7 +16,7 @@ from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import Amount
 from quorate.scheduling.model.schedules import MAX_DECLARED
 from quorate.scheduling.model.shards import MAX_ASSIGNED_NAMESPACES, MAX_SHARDS
-from quorate.scheduling.model.task import Count, Instant, Ms
+from quorate.scheduling.model.task import Instant, Ms
 from quorate.scheduling.model.types import FencingToken, KvVersion
 from quorate.scheduling.model.ulid import KEY_BYTES
 from quorate.scheduling.placement.resources import MAX_RESOURCES
@@ -37,7 +37,7 @@ class ReportErasure(LogStruct, frozen=True, tag="report_erasure"):
 
     peer: PeerName
     disk: Identifier
-    index: Count
+    index: Index
     members: Annotated[tuple[PeerName, ...], msgspec.Meta(max_length=MAX_MEMBERS)]
     """The current members. The reports of other peers are forgotten."""
 
@@ -145,7 +145,7 @@ class OwnerRecord(LogStruct, frozen=True, gc=False):
     owner: ShardName
     epoch: Annotated[int, msgspec.Meta(ge=1, le=MAX_EPOCH)]
     """The number of times that the namespace has been transferred."""
-    transferred_ms: Instant = 0
+    transferred_ms: Ms = 0
     """The Unix time of the transfer."""
     fence: FencingToken = 0
     """The last fencing token of the previous owner. The new owner continues above it."""
@@ -156,7 +156,7 @@ class OwnerRecord(LogStruct, frozen=True, gc=False):
 class ActivateShard(LogStruct, frozen=True, tag="shard_activate"):
     """Let a new default shard or a recovered shard serve, after the proposer has read the other shards' records."""
 
-    recovery_ms: Instant = 0
+    recovery_ms: Ms = 0
     """The time of the shard's latest recovery or restore, or 0. A new value makes this group replace all known ones."""
 
 
@@ -165,7 +165,7 @@ class TransferNamespace(LogStruct, frozen=True, tag="namespace_transfer"):
 
     namespace: NamespaceName
     to: ShardName
-    lookup_index: Count
+    lookup_index: Index
     """The log index at which the proposer found no task of the namespace in its history."""
 
 

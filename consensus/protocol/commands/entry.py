@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from quorate.consensus.protocol.bounds import Level
+from quorate.consensus.protocol.bounds import Index, Level
 from quorate.scheduling.model.task import Count, HlcTimestamp, Ms, TaskId
 from quorate.scheduling.model.types import FencingToken
 
@@ -48,7 +48,7 @@ class SessionRef(LogStruct, frozen=True):
     """A session as it was last opened. The reference does not match a session that has been opened again since."""
 
     id: str
-    opened_index: Count
+    opened_index: Index
 
 
 class Silence(LogStruct, frozen=True):
@@ -120,7 +120,7 @@ class IdempotentCommand(LogStruct, frozen=True, tag="idempotent"):
     command: bytes
     recipient: tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=512)], TaskId] | None = None
     """If the request named its task by an address, a second key, and the task to record under it for a repetition."""
-    lookup_index: Count = 0
+    lookup_index: Index = 0
     """The log index at which the history did not have the key. The peer fills it in, as for `Submit`."""
 
 

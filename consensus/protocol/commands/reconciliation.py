@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.commands.entry import LogStruct
 from quorate.consensus.protocol.commands.tasks import FinishOp
 from quorate.scheduling.model.limits import ConflictResolution
@@ -68,7 +69,7 @@ class Reconcile(LogStruct, frozen=True, tag="reconcile"):
     results: Annotated[tuple[OfflineResult, ...], msgspec.Meta(max_length=RESULTS_MAX)]
     last: bool
     """Whether this is the final batch of results from the network partition."""
-    lookup_index: Count = 0
+    lookup_index: Index = 0
 
 
 class ResolveConflict(LogStruct, frozen=True, tag="resolve"):

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.commands.entry import LogStruct
 from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.options import PriorityOffset
@@ -46,7 +47,7 @@ class ResumeSchedule(ScheduleCommand, frozen=True, tag="schedule_resume"):
     the pause do not count as missed.
     """
 
-    generation: Count
+    generation: Index
     next_ms: Ms
     computed_ms: Ms | None = None
     """See `SetSchedule.computed_ms`."""
@@ -60,7 +61,7 @@ class FireSchedule(ScheduleCommand, frozen=True, tag="fire"):
     the time of the next run. If that cannot be computed, it is 0 and `problem` says why.
     """
 
-    generation: Count
+    generation: Index
     due_ms: Ms
     fires_ms: Ms
     next_ms: Ms

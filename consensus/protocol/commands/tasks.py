@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct, SessionCommand
 from quorate.scheduling.model.effects import Effect
 from quorate.scheduling.model.footprint import Footprint
@@ -41,7 +42,7 @@ class PurgeTasks(LogStruct, frozen=True, tag="purge"):
     """
 
     tasks: Annotated[tuple[PurgedTask, ...], msgspec.Meta(max_length=MAX_PURGE)]
-    lookup_index: Count
+    lookup_index: Index
     stops_at_obstacle: bool = False
     """Whether the first task that has to stay ends the command and its result, so that its ancestors stay too."""
 
@@ -58,7 +59,7 @@ class FinishedDependency(LogStruct, frozen=True):
 
 class Submission(LogStruct, frozen=True):
     tasks: tuple[NewTask, ...]
-    lookup_index: Count = 0
+    lookup_index: Index = 0
     found: tuple[FinishedDependency, ...] = ()
 
 
@@ -225,7 +226,7 @@ class RetryTask(LogStruct, frozen=True, tag="retry"):
 
     task: TaskId
     record: bytes = b""
-    lookup_index: Count = 0
+    lookup_index: Index = 0
     found: tuple[FinishedDependency, ...] = ()
     choice: RetryFrom | None = None
     ended_by: Count | None = None

@@ -1,5 +1,6 @@
 """Commands that write to the journal of a workflow."""
 
+from quorate.consensus.protocol.bounds import Index
 from quorate.consensus.protocol.commands.entry import AttemptCommand, LogStruct
 from quorate.consensus.protocol.commands.tasks import StageTasks
 from quorate.scheduling.model.effects import Effect
@@ -51,5 +52,5 @@ class SendSignal(LogStruct, frozen=True, tag="signal"):
     value: bytes
     update_key: Text = ""
     """If set, the signal is an update. The key identifies its reply, and a command that repeats it changes nothing."""
-    lookup_index: Count = 0
+    lookup_index: Index = 0
     """For an update, the log index at which the history did not have the key. The peer fills it in."""

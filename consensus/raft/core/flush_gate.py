@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from math import inf
 
+from quorate.consensus.protocol.bounds import WalPosition
 from quorate.consensus.protocol.failpoints import Failpoints
 from quorate.consensus.protocol.messages import RaftMessage
 from quorate.consensus.protocol.ports import Clock, Disk, DiskOp, PeerId, Remove, Sync, Write
@@ -18,7 +19,6 @@ from quorate.consensus.raft.core.identity import write_identity
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.storage.wal import segment_number
-from quorate.consensus.storage.wal_format import Position
 
 Callback = Callable[[], object]
 RECENT_FLUSHES = 4
@@ -63,7 +63,7 @@ class FlushGate:
         self._waiting: deque[tuple[int, Callback]] = deque()
 
     @property
-    def flushed_position(self) -> Position:
+    def flushed_position(self) -> WalPosition:
         return self._wal.mark
 
     def write(self, ops: Sequence[DiskOp]) -> None:

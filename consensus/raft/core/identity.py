@@ -13,12 +13,13 @@ from typing import Literal
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import Index, WalPosition
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import Role
 from quorate.consensus.protocol.messages import DiskMark, EntryId, SchemaFingerprints
 from quorate.consensus.protocol.ports import Disk, DiskOp, Entropy, PeerId
 from quorate.consensus.storage.files import decode_checked, encode_checked, write_atomically
-from quorate.consensus.storage.wal_format import Position
+from quorate.scheduling.model.types import Count
 
 NAME = "identity"
 MAGIC = b"QRTIDNT1"
@@ -38,10 +39,10 @@ class QuarantineRecord(msgspec.Struct, frozen=True, array_like=True):
     """The finding that the state of `build` was wrong at `index` (see `replica/quarantine.py`)."""
 
     build: str
-    index: int
+    index: Index
     expected_hash: bytes
     """The correct state hash at `index`, or empty if the peers did not agree on one."""
-    end_seq: int
+    end_seq: Count
     """Another build keeps the task history at most up to this completion sequence number."""
     reason: str
     is_overruled: bool = False
@@ -64,19 +65,19 @@ class DiskIdentity(msgspec.Struct, frozen=True, array_like=True):
     cluster: str
     peer: PeerId
     disk: str
-    incarnation: int
+    incarnation: Count
     bootstrap_id: str = ""
     """The cluster's bootstrap ID, or "" before this peer has joined one."""
     disks: dict[PeerId, str] = {}
     """The data directory ID of each initial member, or "" for a member that was offline during bootstrap."""
     role: DiskRole = ""
     """The role in the latest configuration known to be committed, or "" if this peer was never a member."""
-    config_index: int = 0
+    config_index: Index = 0
     """The log index of the configuration from which `role` was taken, or 0 for the bootstrap configuration."""
-    flushed: Position = 0
+    flushed: WalPosition = 0
     """A WAL position known to be flushed. It is updated once per segment, to detect truncated or missing segments."""
     lineage: Lineage = Lineage()
-    runs: tuple[tuple[int, Position], ...] = ()
+    runs: tuple[tuple[Count, WalPosition], ...] = ()
     """The incarnation of each of the last `MAX_RUNS` processes, and the end of the WAL when it started."""
     marks: dict[PeerId, DiskMark] = {}
     """The state of each other peer's data directory when this peer first connected to its latest process."""

@@ -15,13 +15,14 @@ from collections.abc import Callable
 
 import msgspec
 
+from quorate.consensus.protocol.bounds import WalPosition
 from quorate.consensus.protocol.members import RaftConfig, generation_of
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import DiskOp, PeerId
 from quorate.consensus.raft.core.identity import DiskIdentity, DiskRole, write_identity
 from quorate.consensus.raft.core.log import RaftLog
 from quorate.consensus.raft.core.state import Roster
-from quorate.consensus.storage.wal_format import Position, segment_of
+from quorate.consensus.storage.wal_format import segment_of
 
 
 class VoterEligibility:
@@ -105,7 +106,7 @@ class VoterEligibility:
         self.update(disk=disk, incarnation=incarnation, role="learner" if role == "voter" else role)
         self._roster.change_disk(disk)
 
-    def record_flush(self, mark: Position) -> list[DiskOp]:
+    def record_flush(self, mark: WalPosition) -> list[DiskOp]:
         """Return disk operations that record in the identity file how far the write-ahead log is flushed.
 
         This is done only on the first flush of each log segment.
