@@ -10,7 +10,7 @@ import resource
 import signal
 import subprocess
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -18,6 +18,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
+from quorate.netsim.world.read_back import reading_back
 from tests.tiers import assign_tiers
 
 TESTS = Path(__file__).parent
@@ -68,6 +69,13 @@ NEEDS_PACKAGE = {
     TESTS / "live/test_tooz.py": "testtools",
 }
 """Slow tests that cannot be imported without a package that `make test` does not install."""
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _read_back_records() -> Iterator[None]:
+    """Fail the code that writes a record which cannot be decoded, even if the test never reads that record."""
+    with reading_back():
+        yield
 
 
 def _list_uncollectable(config: pytest.Config) -> list[Path]:

@@ -24,6 +24,8 @@ from quorate.netsim.scenario.trace import Trace, TraceEvent
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.workload.clients import SimClients
 from quorate.netsim.world.cluster import WorkflowWorkersFactory
+from quorate.netsim.world.past import write_old_directories
+from quorate.netsim.world.read_back import reading_back
 from quorate.netsim.world.world import World
 
 OK = "ok"
@@ -100,6 +102,7 @@ def _no_garbage_collection() -> Iterator[None]:
 
 
 @_no_garbage_collection()
+@reading_back(commands=True)
 def play(
     scenario: Scenario,
     *,
@@ -169,6 +172,8 @@ def record_run(scenario: Scenario, *, runtime: WorkflowRuntime | None = None, me
 
 
 def _play(world: World, scenario: Scenario, clients: SimClients, monitor: InvariantMonitor) -> None:
+    if scenario.conditions.past:
+        write_old_directories(world, scenario.conditions.past)
     clients.start(scenario.operations)
     for fault in scenario.faults:
         world.schedule_fault(fault)

@@ -75,6 +75,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     step_delay_s: tuple[float, float] = (0.0, 0.004)
     conditions: Conditions = Conditions()
     """The environment settings that all scenarios generated from this profile share."""
+    old_share: float = 0.5
+    """Fraction of the seeds whose cluster has a past, with large tokens, indexes, terms and times."""
     parent_count: tuple[int, int] | None = None
     """If set, each scenario combines several other profiles. This is their (minimum, maximum) number."""
     seed_factor: int = 1
@@ -524,6 +526,7 @@ def combine_profiles(base: Profile, parents: Sequence[Profile]) -> Profile:
         name=base.name,
         seconds=base.seconds,
         rate=base.rate,
+        old_share=base.old_share,
         faults={kind: weight for parent in reversed_parents for kind, weight in parent.faults.items()},
         always=tuple(kind for parent in parents for kind in parent.always),
         controls={

@@ -14,7 +14,7 @@ from quorate.netsim.runner.aimed import add_aimed_episodes
 from quorate.netsim.runner.dense import add_dense_workflows
 from quorate.netsim.runner.profiles import Profile, combine_profiles, pick_parents
 from quorate.netsim.runner.small_history import add_floods
-from quorate.netsim.scenario.scenario import Fault, Load, Operation, Scenario, peer_names
+from quorate.netsim.scenario.scenario import Fault, Load, Operation, Past, Scenario, peer_names
 from quorate.netsim.scenario.streams import PROFILE_STREAMS
 from quorate.netsim.workload.dags import random_flow
 from quorate.netsim.workload.generators import add_task_options, generate_controls
@@ -37,6 +37,11 @@ MAX_WAIT_DELAY_S = 1.5
 MAX_SUBSCRIBERS = 3
 RECENT_KEYS = 30
 """Operations on existing tasks choose among this many recent submissions."""
+LATER_YEARS = (0, 14, 64, 90, 240)
+"""These lead past 2**31 seconds, near the highest tokens of a recovery, past 2**42 ms, and past 2**63 ns."""
+INDEX_BITS = (16, 31, 32, 40, 47)
+TERM_BITS = (8, 16, 23)
+RECOVERED_SHARE = 0.75
 
 
 def generate_scenario(seed: int, profile: Profile) -> Scenario:
@@ -52,6 +57,7 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         keep_entries=_random_int(rng, profile.keep_entries),
         segment_bytes=_random_int(rng, profile.segment_bytes),
         step_delay_s=rng.rounded(*profile.step_delay_s, 5),
+        past=_random_past(seed, profile.old_share),
     )
     scenario = Scenario(name=f"{profile.name} {seed}", seed=seed, seconds=profile.seconds, conditions=conditions)
     if conditions.raft_only:
@@ -62,6 +68,19 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         return add_floods(replace(scenario, faults=_faults(rng, profile, peer_names(peers))), rng)
     load = Load(rng.rounded(*profile.rate, 1), profile.reads, None, profile.option_share, profile.controls)
     return replace(scenario, load=load, faults=_faults(rng, profile, peer_names(peers)))
+
+
+def _random_past(seed: int, old_share: float) -> Past | None:
+    """Choose a past with its own generator, so that it does not change the faults and operations of a seed."""
+    rng = SeededEntropy(f"{seed} start")
+    if not rng.with_probability(old_share):
+        return None
+    return Past(
+        years=rng.choice(LATER_YEARS),
+        index=(1 << rng.choice(INDEX_BITS)) - rng.below(50),  # The run crosses the limit of that many bits.
+        term=(1 << rng.choice(TERM_BITS)) - rng.below(3),
+        is_recovered=rng.with_probability(RECOVERED_SHARE),
+    )
 
 
 def _random_int(rng: SeededEntropy, pair: tuple[int, int]) -> int:

@@ -40,6 +40,21 @@ Rate = Annotated[float, Meta(ge=0.001, le=10_000.0)]
 Size = Annotated[int, Meta(ge=1, le=1 << 40)]
 
 
+class Past(StrictSpec, frozen=True):
+    """How far an old cluster has come when the run begins.
+
+    Attributes:
+        years: How many years later than usual the wall clocks start.
+        index: The last log index. The cluster's uptime in milliseconds and its counters are about as high.
+        is_recovered: Whether the cluster has the fencing tokens and versions of a recovery.
+    """
+
+    years: Annotated[int, Meta(ge=0, le=1_000)] = 0
+    index: Annotated[int, Meta(ge=3, le=1 << 47)] = 3
+    term: Annotated[int, Meta(ge=1, le=1 << 23)] = 1
+    is_recovered: bool = False
+
+
 class Conditions(StrictSpec, frozen=True):
     """The environment for the whole run. Each pair is the (minimum, maximum) of a uniform distribution."""
 
@@ -106,6 +121,8 @@ class Conditions(StrictSpec, frozen=True):
     """Fraction of submissions with large arguments. Their results, checkpoints and workflow steps are large too."""
     raft_only: bool = False
     """Whether to check only Raft and leases, but after every step and message. The scenario cannot contain tasks."""
+    past: Past | None = None
+    """If set, the peers start with the data directories of an old cluster, and do not bootstrap."""
 
     @property
     def has_small_history(self) -> bool:

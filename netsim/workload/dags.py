@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from quorate.netsim.scenario.operations import HandlerScript, TaskOptionsSpec
 from quorate.netsim.scenario.scenario import Flow, ParallelFlow, SequentialFlow, TaskFlow
-from quorate.netsim.world.clock import WALL_START_MS, SeededEntropy
+from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.workers import HANDLER, HandlerBehavior
 from quorate.scheduling.model.options import Constraint, HandlerCall, Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskId, TaskOptions
@@ -39,11 +39,11 @@ def random_flow(rng: SeededEntropy, run_s: tuple[float, float]) -> Flow:
     return subflow(0 if rng.with_probability(0.2) else MAX_DEPTH)
 
 
-def build_tasks(flow: Flow, key: str, new_id: Callable[[], TaskId], at: float = 0.0) -> list[NewTask]:
+def build_tasks(flow: Flow, key: str, new_id: Callable[[], TaskId], at_ms: float) -> list[NewTask]:
     """Build the tasks of a task graph.
 
     The first task uses `key` as its idempotency key, and the others use `key/<position>`. Deadlines are relative to
-    `at`, the time at which the client first sent the submission, so resending it does not change them.
+    `at_ms`, the Unix time at which the client first sent the submission, so resending it does not change them.
     """
     tasks: list[NewTask] = []
 
@@ -54,7 +54,7 @@ def build_tasks(flow: Flow, key: str, new_id: Callable[[], TaskId], at: float = 
         if isinstance(part, SequentialFlow):
             return reduce(lambda previous, step: add(step, previous), part.parts, after)
         task = _build_task(part, new_id(), f"{key}/{len(tasks)}" if tasks else key, after, len(tasks))
-        tasks.append(task if part.options is None else _apply_options(task, part.options, at))
+        tasks.append(task if part.options is None else _apply_options(task, part.options, at_ms))
         return (task.id,)
 
     add(flow, ())
@@ -84,19 +84,19 @@ def _build_task(leaf: TaskFlow, task_id: TaskId, key: str, after: tuple[TaskId, 
     )
 
 
-def _apply_options(task: NewTask, spec: TaskOptionsSpec, at: float) -> NewTask:
+def _apply_options(task: NewTask, spec: TaskOptionsSpec, at_ms: float) -> NewTask:
     on_failure = HandlerCall(HANDLER, HandlerBehavior(0.01, spec.failure_handler_failures).encode())
     options = TaskOptions(
         total_timeout_ms=round(spec.total_timeout_s * 1000),
         expires_in_ms=round(spec.expires_s * 1000),
-        expires_at_ms=WALL_START_MS + round((at + spec.expires_at_s) * 1000) if spec.expires_at_s else 0,
+        expires_at_ms=round(at_ms + spec.expires_at_s * 1000) if spec.expires_at_s else 0,
         at_deadline=spec.at_deadline,
         requires=spec.requires,
         where=(Constraint("region", "in", spec.regions),) if spec.regions else (),
         throttle=Throttle(spec.throttle, spec.concurrency, spec.per_second, 1000) if spec.throttle else None,
         on_failure=on_failure if spec.failure_handler else None,
     )
-    deadline_ms = WALL_START_MS + round((at + spec.deadline_s) * 1000) if spec.deadline_s else 0
+    deadline_ms = round(at_ms + spec.deadline_s * 1000) if spec.deadline_s else 0
     if spec.queue != task.queue:
         task = replace(task, queue=spec.queue, own_options=("queue",))
     return replace(task, deadline_ms=deadline_ms, options=options)

@@ -8,6 +8,7 @@ namespace creates its next record. Their messages may be late, repeated or out o
 """
 
 from quorate.consensus.fsm.history.retention import purge_target
+from quorate.consensus.fsm.recovery import token_floor
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     Acquire,
@@ -125,7 +126,10 @@ class ShardClient(SingleRequestClient):
         """Use the namespace and give it back, sometimes by way of a third shard. Then send its latest record."""
         self._receive(peer, namespace)
         while (record := self.record.remote_owners.get(namespace)) is not None and record.owner != LOCAL_SHARD:
-            fence, version = (token + self.rng.below(MAX_TOKENS_USED) + 1 for token in (record.fence, record.version))
+            was_recovered = self.world.conditions.past and self.rng.with_probability(0.3)
+            floor = token_floor(peer.wall_ms()) if was_recovered else 0
+            tokens = (record.fence, record.version)
+            fence, version = (max(token, floor) + self.rng.below(MAX_TOKENS_USED) + 1 for token in tokens)
             self.record.remote_tokens += [
                 (namespace, "fencing token", record.fence + 1, fence),
                 (namespace, "key version", record.version + 1, version),

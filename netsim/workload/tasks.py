@@ -55,7 +55,8 @@ class TaskClient(SimClient):
     def _submit(self, connection: Connection, number: int) -> None:
         peer = connection.peer
         reply = connection.track(partial(self._on_outcome, number))
-        tasks = build_tasks(self.operation.flow or TaskFlow(), self.key, peer.new_id, self.operation.at)
+        at_ms = self.world.wall_start_ms + self.operation.at * 1000
+        tasks = build_tasks(self.operation.flow or TaskFlow(), self.key, peer.new_id, at_ms)
         self._log(number, "invoke", tasks[0].id, do="submit", key=self.key)
         connection.request.ids = tuple(task.id for task in tasks)
         options = tasks[0].options

@@ -24,7 +24,6 @@ from quorate.consensus.replica.keys import find_update
 from quorate.consensus.replica.proposer import Reply
 from quorate.netsim.scenario.operations import WorkflowParams, WorkflowRetry
 from quorate.netsim.workload.base import Connection, SimClient
-from quorate.netsim.world.clock import WALL_START_MS
 from quorate.netsim.world.workflows import ASYNC_WORKFLOW, CHANGE_S, SIGNAL, SYNC_WORKFLOW, UPDATE, WorkflowScript
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, StartSignal, State, TaskId, TaskOptions
@@ -126,7 +125,7 @@ class WorkflowClient(SimClient):
         params = self._params
         stop_ms = max(1, round(self._params.stop_s * 1000))
         changed_at = self._started_at + params.change_s if params.change_s else -CHANGE_S
-        deadline_ms = WALL_START_MS + round((self._started_at + params.stop_s) * 1000)
+        deadline_ms = self.world.wall_start_ms + round((self._started_at + params.stop_s) * 1000)
         script = WorkflowScript(
             params.actions, params.is_saga, params.run_s, changed_at, params.needs_operator, throttle=params.throttle
         )

@@ -41,6 +41,7 @@ from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowL
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, Task, TaskId
 
 OPERATOR_POLL_S = 0.5
+YEAR_MS = 365 * 86_400_000
 STARTUP_ERRORS = (
     CorruptWalError,
     ForeignWalError,
@@ -159,6 +160,8 @@ class SimCluster(Timeline):
     def _apply_conditions(self) -> None:
         conditions = self.conditions
         self.network.delay_s = conditions.delay_s
+        if conditions.past:
+            self.wall_start_ms += conditions.past.years * YEAR_MS
         if conditions.workflows:
             self.watchers.append(self.workflows.read_journals)
         for pair, link in self.network.links.items():

@@ -69,7 +69,8 @@ def find_coverage(entries: list[bytes]) -> set[str]:
 
 def _name_commands(data: bytes) -> dict[tuple[str, int, int], str]:
     entry = read_entry(data)
-    assert entry is not None
+    if entry is None:  # The entry of a recovery has no commands.
+        return {}
     return {(op.peer, op.incarnation, op.number): type(read_command(op.command)).__name__ for op in entry.ops}
 
 

@@ -98,13 +98,16 @@ class CommitTracker(Invariant):
     logs: dict[str, DurableLog]
     committed: dict[int, CommittedEntry] = {}
     highest: int = FIRST_INDEX
+    first_index: int = FIRST_INDEX
+    """The last index of the log when the run begins."""
     _checked_to: dict[str, int] = {}
     """For each host, the highest committed log index checked so far. Wiping the host's disk resets it."""
 
     def __post_init__(self) -> None:
+        self.highest = self.first_index
         for peer, log in self.logs.items():
-            self._checked_to[peer] = FIRST_INDEX
-            log.host.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, FIRST_INDEX))
+            self._checked_to[peer] = self.first_index
+            log.host.disk.wipe_listeners.append(partial(self._checked_to.__setitem__, peer, self.first_index))
 
     def step(self, host: SimHost) -> None:
         progress = self.progress.current
@@ -138,7 +141,7 @@ class CommitTracker(Invariant):
         """Check that a truncation removed no entry that this peer knew to be committed."""
         lowest = log.changed_from
         log.changed_from = UNCHANGED
-        for index in range(max(lowest, FIRST_INDEX + 1), self._checked_to[host.id] + 1):
+        for index in range(max(lowest, self.first_index + 1), self._checked_to[host.id] + 1):
             first = self.committed.get(index)
             if first is not None and not log.holds(index, first.term):
                 raise self.violation(f"peer {host.id} truncated committed log entry {index}")

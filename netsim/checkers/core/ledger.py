@@ -160,6 +160,7 @@ class Ledger(Invariant):
     _set_back_at: int = 0
 
     def __post_init__(self) -> None:
+        self._published_index = self.commits.first_index
         for log in self.commits.logs.values():
             log.listeners.append(self._on_flush)
 

@@ -12,7 +12,7 @@ from quorate.consensus.protocol import codec
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, MessageChecker
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.commits import CommitTracker, ProgressTracker
-from quorate.netsim.checkers.core.durable_log import DurableLog
+from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLog
 from quorate.netsim.checkers.core.event_log import MergedEventLog
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import Ledger, LedgerEntry
@@ -32,7 +32,8 @@ class InvariantMonitor:
         self._world = world
         progress, event_log = self._progress, self._event_log = ProgressTracker(), MergedEventLog()
         logs = {host.id: DurableLog(host) for host in world.hosts.values()}
-        commits = CommitTracker(progress, logs)
+        past = world.conditions.past
+        commits = CommitTracker(progress, logs, first_index=past.index if past else FIRST_INDEX)
         checkers = [cls(world, record, progress, event_log, logs, commits) for cls in classes]
         scheduled = [commits, *checkers, Ledger(progress, event_log, commits, self._on_entry)]
         self.checkers = [progress, event_log, *scheduled]

@@ -20,6 +20,7 @@ from quorate.consensus.fsm.store.tables import AnyTable, Tables
 from quorate.consensus.fsm.store.throttles import ThrottleQueue
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason
 from quorate.consensus.fsm.workflows import deadlocks
+from quorate.consensus.protocol.codec import encode_recovery_entry
 from quorate.consensus.protocol.commands import (
     Applied,
     Cancel,
@@ -100,10 +101,15 @@ class LogHarness:
 
     def raw(self, entry: bytes) -> ApplyResult:
         change = self.machine.apply(len(self.entries) + 1, 1, entry)
+        self.machine._store.rehash()  # This encodes the changed records, which `reading_back` then decodes.
         self.entries.append(entry)
         self.changes.append(change)
         self.leases.on_applied(self.machine, change)
         return change
+
+    def recover(self) -> None:
+        """Apply the first entry of a recovered or restored cluster, which raises the fencing tokens and versions."""
+        self.raw(encode_recovery_entry(self.wall_ms))
 
     def do(self, command: Command, peer: str = "client", incarnation: int = 1) -> Applied:
         """Apply a command in its own log entry and return the result. Like a proposer, reject an undecodable one."""

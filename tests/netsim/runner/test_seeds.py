@@ -5,6 +5,7 @@ from functools import cache
 from unittest import mock
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.fsm.store import tables, task_records
@@ -14,6 +15,7 @@ from quorate.netsim.runner.campaign import CampaignJob
 from quorate.netsim.runner.loader import parse_scenario
 from quorate.netsim.runner.play import OK, RunResult, play
 from quorate.netsim.runner.profiles import PROFILES
+from quorate.netsim.runner.swarm import generate_scenario
 from quorate.scheduling.model.task import Task
 from quorate.testing.scripted import serve_scripts
 from tests.mutation.mutants import MUTANTS
@@ -56,6 +58,8 @@ def profile_param(profile: str, *values: object, slow: bool = True) -> object:
 
 @cache
 def run_seed(profile: str, seed: int) -> RunResult:
+    if (profile, seed) in SOAK_SEEDS:  # These were found with new clusters.
+        return play(generate_scenario(seed, replace(PROFILES[profile], old_share=0.0)), runtime=serve_scripts)
     if (profile, seed) not in MUTANT_SEEDS:
         return campaign.run_job(CampaignJob(profile, seed), serve_scripts)
     # A mutant counts as caught only if unmodified code passes the same seed under the same, stricter conditions.

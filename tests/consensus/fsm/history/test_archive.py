@@ -146,6 +146,7 @@ def test_cancelled_child_workflow_is_kept_as_a_failure(log: WorkflowHarness) -> 
 
 def test_removal_of_a_named_record_invalidates_earlier_lookups(log: WorkflowHarness) -> None:
     log.entry([])
+    log.machine._store.counters.touch("")
     for data in (b"old", b"new"):
         archive.put(log.machine._store, "name", "default", id_of(1), data)
     index = log.machine.index

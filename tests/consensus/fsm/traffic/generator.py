@@ -71,11 +71,16 @@ class Traffic:
         """A separate random number generator for rollout commands."""
         self.has_workflows = has_workflows
         self.workflow_rng = Random(seed ^ 0x3F_10)
+        self.recovers_at = seed % 50 if seed % 4 in (0, 3) else None
+        """The log index after which the fencing tokens and versions are those of a recovered cluster."""
         self.last = 0
         self.incarnations = dict.fromkeys(PEERS, 1)
 
     def step(self) -> None:
         rng, log = self.rng, self.log
+        if log.machine.index == self.recovers_at:
+            log.recover()
+            return
         skip = rng.choice((0, 0, 1, 10, 300, 1_500, 16_000 if rng.random() < 0.1 else 1))
         log.elapsed += skip
         log.wall_ms += skip if rng.random() < 0.9 else -rng.randrange(1_000)
