@@ -82,7 +82,7 @@ def invalid_commands(text: str) -> Iterator[str]:
 
 def test_guarantees_are_numbered_consecutively() -> None:
     guarantees = GUARANTEE.findall(read("docs/concepts/guarantees.md"))
-    assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 15))
+    assert [int(guarantee.partition(".")[0]) for guarantee in guarantees] == list(range(1, 16))
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
@@ -156,7 +156,7 @@ def test_docs_list_a_test_and_an_injected_bug_for_every_guarantee() -> None:
     node_tests = ("http/test_mutants.py", "http/test_access_matrix.py", "security/test_tenant_isolation.py")
     sources = [*(ROOT / "tests/mutation").rglob("*.py"), *(ROOT / "tests/node" / name for name in node_tests)]
     existing = set().union(*map(definitions, sources))
-    assert {number for number, *_ in rows} == {str(number) for number in range(1, 15)}
+    assert {number for number, *_ in rows} == {str(number) for number in range(1, 16)}
     documented = set()
     for number, tests, cell in rows:
         mutants = set(re.findall(r"`(\w+)`", cell))

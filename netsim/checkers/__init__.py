@@ -15,6 +15,7 @@ from quorate.netsim.checkers.attempts import (
     UnstartedNotCounted,
     WithdrawnNeverStarted,
 )
+from quorate.netsim.checkers.backups import BackupsComplete
 from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, VoteOutcome, WaitersServed
 from quorate.netsim.checkers.blobs import BlobsDurable, BlobsSettle
 from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder, WorkflowOrder
@@ -190,6 +191,7 @@ _PROGRESS_CHECKERS: tuple[type[Checker], ...] = (ReplicasConverge, *_SCRIPT_CHEC
 
 ALL_CHECKERS: tuple[type[Checker], ...] = (
     *_CORE_CHECKERS,
+    BackupsComplete,
     BlobsDurable,
     RetriesEnforced,
     DependencyOrder,
@@ -287,6 +289,7 @@ WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (
 """The checkers for a scenario that has only workflows (`Conditions.workflows_only`)."""
 RETENTION_CHECKERS: tuple[type[Checker], ...] = (
     *_CORE_CHECKERS,
+    BackupsComplete,
     RetentionKept,
     RetentionBounded,
     RetriesEnforced,

@@ -131,6 +131,8 @@ class VotersOverlap(Checker):
         """Return the voters that would vote for this peer, or None if they are too few to elect it."""
         raft = host.live_peer.raft
         voters = raft.config.voters.items()
+        if raft.config.voters.get(host.id, raft.disk_id) != raft.disk_id:
+            return None  # A wiped peer first learns the founding configuration, in which its old disk is the voter.
         last = (raft.log.last_term, raft.last_index)
         supporters = frozenset(voter for voter in voters if voter[0] == host.id or self._would_grant_vote(voter, last))
         needed = len(voters) // 2 + 1

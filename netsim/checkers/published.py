@@ -3,6 +3,7 @@
 Invariants:
 - No value disappears, and one decreases only when a retry has rewound a saga or the whole workflow. One that changes
   gets a higher version than any value of its workflow had before, and one that does not change keeps its version.
+  Only a restore or a recovery raises the version of an unchanged value.
 - A value is committed before a later step starts, and no later than a later reply or the workflow's success.
 - Code that has diverged publishes nothing. It sets a value that is lower than all others.
 """
@@ -27,12 +28,18 @@ class PublishedInOrder(Checker):
     _applied: int = 0
     _seen: dict[TaskId, list[dict[str, Published]]] = {}
     """The values and versions of each workflow. They are judged at the end, after the checkers for their causes."""
+    _recovered_index: int = 0
+    _before_recovery: set[tuple[TaskId, int]] = set()
+    """The position in `_seen` of each workflow's last values before a restore or a recovery."""
 
     def step(self, host: SimHost) -> None:
         peer = host.live_peer
         log = self.world.workflows
         if peer.machine.index > self._applied:
             self._applied = peer.machine.index
+            if (recovered_index := peer.machine._store.now.recovered_index) != self._recovered_index:
+                self._recovered_index = recovered_index
+                self._before_recovery.update((task, len(seen) - 1) for task, seen in self._seen.items())
             for task in filter(None, map(peer.machine.tasks.get, log.journals)):
                 self._observe(task)
         for task_id, _, event in self.unread(log.appended) if peer.machine.index >= log.applied else ():
@@ -70,9 +77,10 @@ class PublishedInOrder(Checker):
                 raise self.violation(f"workflow {task.id} succeeded without publishing {execution.published}")
         for task_id, seen in self._seen.items():
             decreases = Counter[str]()
-            for old, new in pairwise(seen):
+            for position, (old, new) in enumerate(pairwise(seen)):
                 decreases.update([name for name in old.keys() & new.keys() if new[name].value < old[name].value])
-                if not _may_follow(old, new) or max(decreases.values(), default=0) > self._count_rewinds(task_id):
+                may_follow = _may_follow(old, new, is_recovered=(task_id, position) in self._before_recovery)
+                if not may_follow or max(decreases.values(), default=0) > self._count_rewinds(task_id):
                     raise self.violation(f"workflow {task_id} published {old}, and then {new}")
 
     def _count_rewinds(self, task: TaskId) -> int:
@@ -82,9 +90,10 @@ class PublishedInOrder(Checker):
         return starts + len({(each.started, each.rewinds) for each in sagas if each.rewinds})
 
 
-def _may_follow(old: dict[str, Published], new: dict[str, Published]) -> bool:
+def _may_follow(old: dict[str, Published], new: dict[str, Published], *, is_recovered: bool) -> bool:
     latest = max([each.version for each in old.values()], default=0)
     changed = {name: each for name, each in new.items() if each != old.get(name)}
     return old.keys() <= new.keys() and all(
-        each.version > latest and (name not in old or each.value != old[name].value) for name, each in changed.items()
+        each.version > latest and (is_recovered or name not in old or each.value != old[name].value)
+        for name, each in changed.items()
     )

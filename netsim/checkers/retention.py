@@ -163,6 +163,8 @@ class RetentionKept(LedgerChecker):
         missing = dict[ShareId, list[TaskId]]()
         if not peer.replica.history_complete or peer.status().quarantined:
             return
+        if machine.index < peer.ports.history.readable_index():
+            return  # The peer is replaying its log, and its history lacks the rows that later entries have expired.
         age = peer.replica.cluster_time.age()
         for task, ended in self._ended.items():
             if ended.at > machine.index or ended.has_expired(machine.limits, age):

@@ -39,6 +39,20 @@ COMMON_FAULTS = {
     "kill_all": 0.2,
 }
 
+SMALL_PAGES = Conditions(workflows=True, tombstone_bytes=2_000, history_page_bytes=200, history_flush_s=0.5)
+"""Finished tasks are soon only in the history, in which each row is a page and a purged row awaits its deletion."""
+PROCEDURE_FAULTS = {
+    "restore": 2.0,
+    "recover": 1.5,
+    "replace": 1.0,
+    "wipe": 0.7,
+    "kill": 1.0,
+    "kill_all": 0.4,
+    "kill_at": 1.0,
+    "power": 0.5,
+    "partition": 0.5,
+}
+
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The ranges for generated scenarios. Each pair is (minimum, maximum).
@@ -494,6 +508,41 @@ _RANGES = {
         # Slow links keep an attempt between two of its batches for long enough that a fault can hit it there.
         conditions=Conditions(atomic_tasks=1, delay_s=(0.005, 0.04), tombstone_bytes=4_000),
     ),
+    "procedures": Profile(
+        faults=PROCEDURE_FAULTS,
+        always=("restore", "recover", "replace"),
+        seconds=12.0,
+        peers=(1, 4),
+        rate=(2.0, 4.0),
+        option_share=0.7,
+        fault_interval_s=(1.0, 2.0),
+        controls={
+            "backups": 0.6,
+            "workflows": 0.6,
+            "updates": 0.2,
+            "ignored_children": 0.4,
+            "schedules": 0.4,
+            "locks": 0.7,
+            "kv": 0.7,
+            "unique_keys": 0.4,
+            "purges": 1.5,
+            "repeats": 0.7,
+        },
+        snapshot_entries=(30, 400),
+        keep_entries=(5, 30),
+        conditions=replace(SMALL_PAGES, large_share=0.3, atomic_tasks=1),
+    ),
+    "expiring-backups": Profile(
+        # `small_history.py` generates the tasks.
+        faults=PROCEDURE_FAULTS,
+        always=("restore", "recover", "replace"),
+        seconds=28.0,
+        fault_interval_s=(2.5, 5.0),
+        controls={"backups": 0.3},
+        snapshot_entries=(10, 40),
+        keep_entries=(2, 6),
+        conditions=replace(SMALL_PAGES, history_rows=120, failure_bytes=80_000, prunes_history=True),
+    ),
     "crossed": Profile(faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
 }
 PROFILES = {name: replace(profile, name=name) for name, profile in _RANGES.items()}
@@ -508,8 +557,10 @@ def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     """
     candidates = [profile for profile in PROFILES.values() if profile.faults and not profile.conditions.sharded]
     candidates.remove(PROFILES["faulty-release"])  # It needs a peer with the previous release to stay available.
-    candidates.remove(PROFILES["retention"])  # The other workloads expect to find every task.
-    candidates.remove(PROFILES["staged-batches"])  # It is newer than the seeds on which tests rely.
+    for name in ("retention", "expiring-backups"):  # The other workloads expect to find every task.
+        candidates.remove(PROFILES[name])
+    for name in ("staged-batches", "procedures"):  # They are newer than the seeds on which tests rely.
+        candidates.remove(PROFILES[name])
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 
 

@@ -65,7 +65,9 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
     if conditions.workflows_only:
         return add_dense_workflows(scenario, profile, rng)
     if conditions.has_small_history:
-        return add_floods(replace(scenario, faults=_faults(rng, profile, peer_names(peers))), rng)
+        flooded = add_floods(replace(scenario, faults=_faults(rng, profile, peer_names(peers))), rng)
+        controls = generate_controls(flooded, profile.controls, peer_names(peers))
+        return replace(flooded, operations=(*flooded.operations, *controls))
     load = Load(rng.rounded(*profile.rate, 1), profile.reads, None, profile.option_share, profile.controls)
     return replace(scenario, load=load, faults=_faults(rng, profile, peer_names(peers)))
 

@@ -40,9 +40,10 @@ PARAMS_TAGS = {
     "vote": "vote",
     "increment": "counter",
     "submit_outbox": "outbox",
+    "backup": "backup",
 }
 """The `type` of the parameters of each operation that takes parameters."""
-KEYLESS_OPERATIONS = frozenset({"read", "list", "subscribe", "reopen_peer_session"})
+KEYLESS_OPERATIONS = frozenset({"read", "list", "subscribe", "reopen_peer_session", "backup"})
 ROLES = ("leader", "follower", "all", "others")
 REMOVE = "remove the field"
 
@@ -127,7 +128,7 @@ def _check_workload(scenario: Scenario) -> None:
         raise ScenarioProblem("conditions.versions", text, "install it on a peer, as in versions: {b: ['1', '2']}")
     if used & {*shards.OPERATIONS, "namespace_moves"} and not conditions.sharded:
         raise ScenarioProblem("conditions.sharded", "the scenario moves namespaces between shards", "set it to true")
-    if used & {"run_workflow", "send_updates", "updates", "workflows"} and not conditions.workflows:
+    if used & {"run_workflow", "send_updates", "updates", "workflows", "ignored_children"} and not conditions.workflows:
         raise ScenarioProblem("conditions.workflows", "no peer can run the scenario's workflows", "set it to true")
 
 

@@ -248,9 +248,17 @@ class DeployParams(StrictSpec, frozen=True, tag="deploy"):
     version: NonNegative = 1
 
 
+class BackupParams(StrictSpec, frozen=True, tag="backup"):
+    """A download of a backup. Its reader stalls for `stall_s` at the start, and needs about `chunk_s` per chunk."""
+
+    stall_s: Seconds = 0.0
+    chunk_s: Seconds = 0.0
+
+
 WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
     "long_sleep", "deadlock", "serve", "handle", "send", "raise", "nested_raise", "early_step", "lose_response",
+    "ignore",
 ]  # fmt: skip
 WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
 
@@ -287,6 +295,7 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             `early_step` must be the first action. It runs before the saga, which nevertheless undoes it.
             `lose_response` is a step that takes effect and then raises an exception. It has no compensation.
             At an even index, it receives a part of the previous step's result.
+            `ignore` submits a child that fails at once, and never reads its outcome.
         throttle: The key of a throttle that lets one workflow run at a time. The action `deadlock` calls a child with
             the same key, and catches the error.
         is_async: Whether the workflow is an `async def` function.
@@ -326,6 +335,6 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
 OperationParams = (
     ScheduleParams | NamespaceParams | KvParams | PriorityParams | RolloutParams
     | LockParams | BarrierParams | VoteParams | CounterParams | OutboxParams
-    | UniqueParams | DeployParams | WorkflowParams
+    | UniqueParams | DeployParams | WorkflowParams | BackupParams
 )  # fmt: skip
 """The type of `Operation.params`."""

@@ -89,6 +89,10 @@ class Conditions(StrictSpec, frozen=True):
     """The number of finished tasks that the history retains, without failures."""
     failure_bytes: Size = DEFAULT_LIMITS.failure_bytes
     """The size of the failures that the history retains."""
+    history_page_bytes: Size = 1 << 20
+    """The size of the pages in which a backup or another peer reads the history."""
+    prunes_history: bool = False
+    """Whether the histories delete expired rows at once. Otherwise they keep them, and the peers must hide them."""
     regions: dict[str, tuple[str, ...]] = {}
     """The peers in each region."""
     region_delay_s: dict[str, Delay] = {}

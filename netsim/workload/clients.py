@@ -19,6 +19,7 @@ from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.scenario.scenario import Operation, TaskFlow
 from quorate.netsim.scenario.streams import OPERATION_STREAMS
 from quorate.netsim.workload import controls, sessions, shards
+from quorate.netsim.workload.backups import BackupClient
 from quorate.netsim.workload.base import SharedState, SimClient
 from quorate.netsim.workload.coordination.barriers import BarrierClient, CounterClient, VoteClient
 from quorate.netsim.workload.coordination.locks import LockClient
@@ -54,6 +55,7 @@ CLIENTS: dict[str, type[SimClient]] = {
     "run_workflow": WorkflowClient,
     "send_updates": UpdateClient,
     "submit_outbox": OutboxClient,
+    "backup": BackupClient,
     "acquire": LockClient,
     "arrive": BarrierClient,
     "vote": VoteClient,

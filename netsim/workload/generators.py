@@ -10,6 +10,7 @@ from typing import Literal
 from msgspec.structs import replace
 
 from quorate.netsim.scenario.operations import (
+    BackupParams,
     BarrierParams,
     CounterParams,
     DeployParams,
@@ -433,6 +434,23 @@ def _purges(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) 
     yield Operation(at=at + after_s + READ_AFTER_PURGE_S, do="get", key=key)
 
 
+def _backups(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    params = BackupParams(stall_s=rng.rounded(0.0, rng.choice((0.1, 4.0)), 3), chunk_s=rng.rounded(0.0, 0.02, 4))
+    yield Operation(at=at, do="backup", params=params)
+
+
+def _ignored_children(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    """Generate a workflow that returns some time after its child has failed, which gives that child a new row."""
+    params = WorkflowParams(("ignore", "sleep"), is_async=rng.with_probability(0.5), run_s=rng.rounded(0.1, 3.0, 3))
+    yield Operation(at=at, do="run_workflow", key=f"ignoring{count}", params=params)
+
+
+def _repeats(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    """Generate a submission that is repeated so late that its key may be only in the history."""
+    for delay_s in (0.0, rng.between(2.5, 6.0), rng.between(6.0, 12.0)):
+        yield Operation(at=at + delay_s, do="submit", key=f"repeated{count}", flow=TaskFlow())
+
+
 RULES: tuple[OnConflict, ...] = ("keep_majority", "keep_first", "compensate", "keep_latest", "merge")
 
 ON_PARTITION: tuple[OnPartition, ...] = ("stop", "finish", "continue")
@@ -493,6 +511,9 @@ GENERATORS: dict[str, OperationGenerator] = {
     "priorities": _priorities,
     "kv": _kv,
     "purges": _purges,
+    "backups": _backups,
+    "ignored_children": _ignored_children,
+    "repeats": _repeats,
     "rollouts": _rollouts,
     "namespace_moves": _namespace_moves,
     "locks": _locks,

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from quorate.consensus.compatibility.startup import IncompatibleDataDirError, verify_data_dir
@@ -38,6 +39,7 @@ from quorate.netsim.world.releases import FAULTY_RELEASE, FaultyPeer
 from quorate.netsim.world.timeline import Timeline, periodic
 from quorate.netsim.world.workers import NO_WORKER, FinishedAttempt, SimWorkers, StartedAttempt
 from quorate.netsim.world.workflows import WORKFLOWS, WorkflowChannel, WorkflowLog, WorkflowWorkers
+from quorate.scheduling.model.history import HistoryRow
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Stopping, Task, TaskId
 
 OPERATOR_POLL_S = 0.5
@@ -69,6 +71,29 @@ class Rollback(NamedTuple):
 
     disk: str
     witnesses: dict[PeerId, int | None]
+
+
+class ObservedBackup(Struct, frozen=True):
+    """A download of a backup that has ended while its peer was running.
+
+    Attributes:
+        committed_before: The highest commit index when it was requested.
+        index: The log index in its header.
+        error: Why it has failed, or "".
+    """
+
+    peer: PeerId
+    committed_before: int
+    index: int
+    data: bytes
+    error: str
+
+
+class Frontier(NamedTuple):
+    """The highest term and the highest commit index that any process has reached."""
+
+    term: int = 0
+    commit_index: int = 0
 
 
 class SimCluster(Timeline):
@@ -111,6 +136,10 @@ class SimCluster(Timeline):
         """The reverted peers that were not yet seen connected to all other peers."""
         self.admitted_clones: list[str] = []
         """A description of each handshake of the `clone` fault that should have been rejected."""
+        self.backups: list[ObservedBackup] = []
+        self.history_rows: dict[int, HistoryRow] = {}
+        """Every row that a peer has added to its history when it applied a log entry, by `end_seq`."""
+        self._frontier = Frontier()
         self.reached: Counter[str] = Counter()
         """The number of hits, by failpoint."""
         self.injected: Counter[str] = Counter()
@@ -169,6 +198,8 @@ class SimCluster(Timeline):
         for host in self.hosts.values():
             host.disk.flush_s = conditions.flush_s
             host.history.flush_s = conditions.history_flush_s
+            host.history.prunes = conditions.prunes_history
+            host.history.appended = self.history_rows
             if conditions.drift:
                 host.rates.append(1.0 + conditions.drift * (2.0 * self.stream(f"drift {host.id}").random() - 1.0))
                 host.update_clock_rate()
@@ -318,6 +349,7 @@ class SimCluster(Timeline):
         if host.peer is None:
             return
         self.record(cause, host.id)
+        self._frontier = self.find_frontier()
         host.peer = host.work = None
         host.boot_id += 1
         host.step_at = NEVER
@@ -455,6 +487,11 @@ class SimCluster(Timeline):
         """Return the running leader with the highest term, or None."""
         leaders = [peer for peer in self.live_peers() if peer.raft.role == "leader"]
         return max(leaders, key=lambda peer: peer.raft.term, default=None)
+
+    def find_frontier(self) -> Frontier:
+        rafts = [host.peer.raft for host in self.hosts.values() if host.peer is not None]
+        term = max([self._frontier.term, *[raft.term for raft in rafts]])
+        return Frontier(term, max([self._frontier.commit_index, *[raft.commit_index for raft in rafts]]))
 
     def find_on_leader(self, task: TaskId) -> Task | None:
         """Return the leader's record of a task, or None if there is no leader or it does not know the task."""

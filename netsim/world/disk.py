@@ -145,6 +145,8 @@ class SimDisk:
         for op in ops:
             self._execute(op)
         self._sync(ops)
+        for listener in self.flush_listeners:
+            listener(ops)
 
     # --- Execution
 

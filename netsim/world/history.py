@@ -46,8 +46,13 @@ class SimHistory:
     def __init__(self, schedule: CallLater) -> None:
         self._schedule = schedule
         self.flush_s = 0.02
+        self.prunes = False
+        """Whether expired rows are deleted. A real history may keep them for some time, and the peer must hide them."""
+        self._floor: RetentionFloor | None = None
         self.hangs: list[object] = []
         """The active faults that keep rows from becoming durable."""
+        self.appended: dict[int, HistoryRow] = {}
+        """Every row that was appended, even if it was deleted or lost later. The hosts of a simulation share it."""
         self._rows: dict[int, HistoryRow] = {}
         self._by_id: dict[TaskId, Task] = {}
         self._by_key: dict[tuple[str, str], Task] = {}
@@ -67,6 +72,7 @@ class SimHistory:
         """Discard all changes that were not flushed."""
         self._boot_id += 1
         self._flushing = False
+        self._floor = None
         self._rows.update(self._unflushed_purges)
         self._unflushed_purges = {}
         self._purged = set()
@@ -77,13 +83,20 @@ class SimHistory:
         self._reindex()
 
     def wipe(self) -> None:
-        hangs = self.hangs
+        kept = {name: getattr(self, name) for name in ("hangs", "appended", "prunes")}
         self.__init__(self._schedule)  # type: ignore[misc]  # resets every attribute
-        self.hangs = hangs
+        vars(self).update(kept)
+
+    def restore(self, rows: Sequence[HistoryRow], end_seq: int, index: int) -> None:
+        """Fill an empty history with the rows of a backup, and record that it is complete up to `end_seq`."""
+        self.fill(HistoryPage(list(rows), 0, end_seq))
+        self._last_end = end_seq
+        self._applied = index
+        self.flush()
 
     def take_image(self) -> Callable[[], None]:
         """Copy the database, and return a function that puts the copy back. Call `restart` after that."""
-        environment = ("_schedule", "_boot_id", "flush_s", "hangs")
+        environment = ("_schedule", "_boot_id", "flush_s", "hangs", "appended")
         image = {name: copy(value) for name, value in vars(self).items() if name not in environment}
         return lambda: vars(self).update({name: copy(value) for name, value in image.items()})
 
@@ -105,6 +118,7 @@ class SimHistory:
     # --- History port
 
     def append(self, index: int, rows: Sequence[HistoryRow]) -> None:  # noqa: ARG002 - `advance` records the index
+        self.appended.update({row.end_seq: row for row in rows})
         self._insert(rows)
         if rows and self._complete_to >= rows[0].end_seq - 1:
             self._complete_to = max(self._complete_to, rows[-1].end_seq)
@@ -122,6 +136,14 @@ class SimHistory:
             self._schedule(HANG_POLL_S, self._flush, boot_id)
             return
         self._flushing = False
+        self.flush()
+
+    def flush(self) -> None:
+        """Make all changes durable at once."""
+        if self._floor is not None:
+            self._rows = {end: row for end, row in self._rows.items() if self._floor.retains(row)}
+            self._floor = None
+            self._reindex()
         self._durable_end = self._last_end
         self._durable_index = self._applied
         self._unflushed_purges = {}
@@ -137,7 +159,9 @@ class SimHistory:
         return sum([_size_of(row) for row in unflushed if row is not None])
 
     def prune(self, floor: RetentionFloor) -> None:
-        """Keep expired rows, as a real history may for some time. The peer must hide them."""
+        """Delete the expired rows with the next flush, if `prunes` is set."""
+        if self.prunes:
+            self._floor = floor._replace(end_seqs=dict(floor.end_seqs))
 
     def unavailable_reason(self) -> str:
         return ""

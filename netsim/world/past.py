@@ -54,7 +54,4 @@ def write_old_directories(world: SimCluster, past: Past) -> None:
         lineage = Lineage(bootstrap_id)
         identity = DiskIdentity(cluster, peer, disk_id, past.index, bootstrap_id, disks, "voter", lineage=lineage)
         ops = [*write_atomically(snapshot_name(past.index), snapshot), *wal.take(), *write_identity(identity)]
-        disk = world.hosts[peer].disk
-        disk.apply_offline(ops)
-        for listener in disk.flush_listeners:
-            listener(ops)
+        world.hosts[peer].disk.apply_offline(ops)

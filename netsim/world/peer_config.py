@@ -47,6 +47,7 @@ def build_settings(
         pending_ops=conditions.pending_ops,
         segment_bytes=conditions.segment_bytes,
         events_kept=conditions.events_kept,
+        history_page_bytes=conditions.history_page_bytes,
         scrub_max_pause_s=SCRUB_PAUSE_S,
         leadership=LeaderConfig(regions=conditions.leader_regions, min_tenure_s=conditions.leader_min_tenure_s),
         limits=Limits(

@@ -209,7 +209,7 @@ class _Performer:
                 lose_response(self.label + UNCOMPENSATED, 0 if self.index % 2 else self._last_step_number)
             if undo is not None:
                 self._register_compensation(undo, action)
-            if action == "spawn":
+            if action in ("spawn", "ignore"):
                 self.submit(action)
             elif action == "raise":
                 fail_always()
@@ -271,9 +271,9 @@ class _Performer:
             throttled = simulated_task.options(throttle={"key": script.throttle, "running": 1})
             handle = throttled.submit(run_s=script.run_s, failures=0)
         else:
-            run_s = {"hang": FOREVER_S, "spawn": 3 * script.run_s}.get(action, script.run_s)
+            run_s = {"hang": FOREVER_S, "spawn": 3 * script.run_s, "ignore": 0.001}.get(action, script.run_s)
             stalls = 2 if action == "child" and script.changed_at > 0 else 0
-            handle = simulated_task.submit(run_s=run_s, failures=int(action == "fail"), stalls=stalls)
+            handle = simulated_task.submit(run_s=run_s, failures=int(action in ("fail", "ignore")), stalls=stalls)
         self.execution.children[self.label + suffix] = handle.id
         return handle
 

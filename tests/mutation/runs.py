@@ -2,10 +2,12 @@
 
 from msgspec.structs import replace
 
-from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES
+from quorate.netsim.runner.profiles import HETEROGENEOUS_PEERS, PROFILES, SMALL_PAGES
 from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.scenario.operations import (
+    BackupParams,
     DeployParams,
+    KvParams,
     LockParams,
     OutboxParams,
     ScheduleParams,
@@ -479,3 +481,33 @@ SHORT_THROTTLED = replace(THROTTLED, seed=4, seconds=2.0)
 RESEEDED_TASK_OPTIONS = replace(TASK_OPTIONS, seed=2)
 SMALL_HISTORY = generate_scenario(0, PROFILES["retention"])
 SMALL_HISTORY_WITH_TWO_LOSERS = generate_scenario(1, PROFILES["retention"])
+RESTORED = Scenario(
+    name="the history changes during a backup, and the cluster is restored twice",
+    seconds=9.0,
+    conditions=replace(SMALL_PAGES, peers=2, large_share=1.0, snapshot_entries=20, keep_entries=5),
+    operations=(
+        Operation(at=1.5, do="submit", key="purged before"),
+        Operation(at=1.8, do="submit", key="purged meanwhile"),
+        Operation(at=1.8, do="submit", key="retried", flow=TaskFlow(failures=9)),
+        Operation(at=1.8, do="run_workflow", key="returns", params=WorkflowParams(("ignore", "sleep"), run_s=2.0)),
+        Operation(at=3.0, do="purge", key="purged before"),
+        Operation(at=3.02, do="backup", params=BackupParams(stall_s=3.0)),
+        Operation(at=3.3, do="purge", key="purged meanwhile"),
+        Operation(at=3.3, do="retry", key="retried"),
+        Operation(at=5.0, do="run_workflow", key="restored", params=WorkflowParams(("sleep", "child"), run_s=1.5)),
+        Operation(at=7.5, do="run_workflow", key="new"),
+    ),
+    faults=(Fault(at=7.0, do="restore", on=("b",), amount=0.2), Fault(at=8.5, do="restore", on=("a",), amount=0.2)),
+)
+REPLACED = Scenario(
+    name="a new peer copies the history during a purge",
+    seconds=7.0,
+    conditions=replace(SMALL_PAGES, snapshot_entries=10, keep_entries=2, tombstone_bytes=1, history_flush_s=1.0),
+    operations=(
+        *[Operation(at=1.5 + n / 10, do="submit", key=f"k{n}") for n in range(6)],
+        *[Operation(at=4.0 + n / 10, do="kv_put", key="v", params=KvParams(n)) for n in range(15)],
+        Operation(at=5.3, do="purge", key="k2"),
+        Operation(at=7.0, do="submit", via="c", key="k5"),
+    ),
+    faults=(Fault(at=4.5, do="replace", on=("c",), for_s=0.9),),
+)

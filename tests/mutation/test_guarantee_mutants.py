@@ -57,6 +57,7 @@ FLUSHED = test_guarantees.test_submission_is_not_acknowledged_before_majority_ha
 POWER_LOSS = test_guarantees.test_acknowledged_task_survives_power_loss_of_all_peers
 SAME_KEY = test_guarantees.test_same_idempotency_key_returns_same_task_after_cluster_restart
 FULL_HISTORY = test_guarantees.test_full_history_keeps_failures_and_fair_shares_and_reports_its_losses
+BACKUP = test_guarantees.test_backup_is_the_state_at_its_index_and_a_restored_cluster_continues
 LEASE_SAFETY = test_guarantees.test_peer_detects_its_lease_expiry_before_its_task_is_reassigned
 
 
@@ -203,6 +204,10 @@ MUTANTS = [
         "has lost",
         Violation,
     ),
+    Mutant("15", bugs.end_backup_at_empty_page, BACKUP, "lacks row"),
+    Mutant("15", bugs.back_up_live_history, BACKUP, "lacks row"),
+    Mutant("15", bugs.back_up_no_blobs, BACKUP, "lacks the blob"),
+    Mutant("15", bugs.keep_fencing_tokens, BACKUP, "may have issued"),
     Mutant(
         "regression",
         bugs.reset_incarnation_after_wipe,
@@ -237,4 +242,4 @@ def test_each_bug_that_breaks_a_guarantee_fails_the_test_paired_with_it(
 
 
 def test_every_guarantee_has_a_mutant() -> None:
-    assert {mutant.guarantee for mutant in MUTANTS} == {"1", "2", "3", "4", "5", "6", "7", "8", "9", "14", "regression"}
+    assert {mutant.guarantee for mutant in MUTANTS} == {*"123456789", "14", "15", "regression"}

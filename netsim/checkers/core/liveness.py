@@ -111,6 +111,7 @@ class HistoriesEqual(TaskEventChecker):
             keys: dict[tuple[str, str], Task] = {}
             machine = host.live_peer.machine
             rows = {row.end_seq: row for row in host.history.read_page(0, machine.end_seq, 1 << 40).rows}
+            floor = machine.deletion_floor()
             for seq in range(1, machine.end_seq + 1):
                 row = rows.get(seq)
                 if machine.is_purged(seq):
@@ -120,6 +121,8 @@ class HistoriesEqual(TaskEventChecker):
                             "the task was purged"
                         )
                     continue
+                if row is None and not floor.retains(self.world.history_rows[seq]):
+                    continue  # A history may delete an expired row, and a backup omits it.
                 if row is None:
                     raise self.violation(f"peer {host.id} is missing row {seq} of the task history")
                 first = first_rows.setdefault(seq, row)

@@ -9,7 +9,7 @@ from quorate.netsim.scenario.streams import FAILPOINT_ORDER
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.cluster import SimCluster
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS, ISLAND_FAILPOINTS
-from quorate.netsim.world.faults import disks, links, members, processes
+from quorate.netsim.world.faults import disks, links, members, procedures, processes
 from quorate.netsim.world.faults.base import ActiveFault
 from quorate.netsim.world.releases import CURRENT_RELEASE, NEXT_RELEASE
 
@@ -113,6 +113,9 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "revoke": FaultKind(members.revoke),
     "impostor": FaultKind(members.impersonate),
     "wipe": FaultKind(disks.wipe, (0.0, 1.0)),
+    "replace": FaultKind(procedures.replace_peer, (0.0, 2.0)),
+    "restore": FaultKind(procedures.restore, (1.0, 3.0), _seconds(0.0, 3.0), counted_when_triggered=True),
+    "recover": FaultKind(procedures.recover, (1.0, 3.0), _seconds(0.0, 3.0), counted_when_triggered=True),
     "revert": FaultKind(disks.revert, (0.1, 3.0), _either("stopped", 0.5, "running"), counted_when_triggered=True),
     "clone": FaultKind(disks.clone, (0.5, 6.0)),
     "bit_rot": FaultKind(disks.flip_bits, (0.0, 1.0), _count(1, 9)),

@@ -1,14 +1,10 @@
-"""Deliberate bugs in leadership transfer, draining and backup."""
+"""Deliberate bugs in leadership transfer and draining."""
 
-from typing import Any
-
-from quorate.consensus.admin.backup import BackupService
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.leader.transfer import ManualTransfers, PendingTransfer, TransferPolicy
 from quorate.consensus.protocol.commands import Done, Outcome
 from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.raft.raft import Raft
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -62,23 +58,3 @@ def keep_leading_while_drained(patch: Patcher) -> None:
 def never_requeue_on_drain(patch: Patcher) -> None:
     """Let tasks keep running on a draining peer after the drain timeout, instead of requeuing them."""
     patch.setattr(AttemptManager, "requeue_all", always(None))
-
-
-def delete_snapshot_during_backup(patch: Patcher) -> None:
-    """Delete a snapshot while a backup is reading it."""
-    patch.setattr(Compaction, "hold", always(_nothing))
-
-
-def back_up_outdated_snapshot(patch: Patcher) -> None:
-    """Use the latest existing snapshot as the backup, even if it is older than the backup request."""
-    advance = BackupService._advance
-
-    def use_any_snapshot(service: BackupService, request: Any, now: float) -> object:
-        service.on_snapshot_begun()
-        request.capture.index = service._replica.raft.compaction.newest[0] or request.capture.index
-        return advance(service, request, now)
-
-    patch.setattr(BackupService, "_advance", use_any_snapshot)
-
-
-def _nothing() -> None: ...

@@ -1,15 +1,10 @@
-"""Scenarios for leadership transfer, draining and backup."""
-
-from io import BytesIO
+"""Scenarios for leadership transfer and draining."""
 
 from msgspec.structs import replace
 
-from quorate.consensus.admin.backup import BackupStream, verify_backup
-from quorate.consensus.protocol.commands import Command, Pause, Refused, Resume
+from quorate.consensus.protocol.commands import Command, Pause, Resume
 from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.storage.backup_format import InvalidBackupError
-from quorate.netsim.scenario.violation import Violation
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 
 MIN_TENURE_S = 10.0
@@ -173,32 +168,3 @@ def _call(cluster: ScenarioCluster, via: PeerId, command: Command) -> None:
     cluster.world.wake(via)
     cluster.run_until(reply.answered, 5.0, "the command is answered")
     require(reply.done, SETUP, f"the command failed: {reply.outcome}")
-
-
-def slow_backup_reader() -> None:
-    """Download a backup slowly while the peer takes newer snapshots.
-
-    The backup must contain every task that was acknowledged before the backup was requested.
-    """
-    cluster = ScenarioCluster(137, snapshot_entries=20, keep_entries=5)
-    peer_id = cluster.others(cluster.leader())[0]
-    before = cluster.write(peer_id, 40)
-    backups: list[BackupStream | Refused] = []
-    cluster.run_until(lambda: not cluster.peer(peer_id).raft.unapplied, 5.0, "all entries are applied")
-    cluster.peer(peer_id).backups.request(cluster.peer(peer_id).now() + 10.0, backups.append)
-    cluster.world.wake(peer_id)
-    cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
-    backup = backups[0]
-    assert isinstance(backup, BackupStream)
-    pieces = backup.chunks()
-    read = [next(pieces), next(pieces)]
-    cluster.write(peer_id, 80)
-    cluster.run(2.0)
-    try:
-        found = verify_backup(BytesIO(b"".join([*read, *pieces])))
-    except (OSError, InvalidBackupError) as error:
-        raise Violation("complete_backup", f"the snapshot was deleted during the backup: {error}") from error
-    lost = [task for task in before if task not in found.machine.tasks]
-    require(not lost, "complete_backup", f"the backup lacks {len(lost)} acknowledged tasks")
-    backup.close()
-    cluster.finish()

@@ -1,18 +1,12 @@
 """Scenarios for `quorate recover` and restore, and for the peers of the old cluster that return afterwards."""
 
-from io import BytesIO
-
 from msgspec.structs import replace
 
 import quorate
-from quorate.consensus.admin.backup import BackupStream, verify_backup
-from quorate.consensus.admin.restore import force_new_cluster, restore_from_backup
-from quorate.consensus.protocol.commands import Command, OpenClientSession, Refused
+from quorate.consensus.protocol.commands import Command, OpenClientSession
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft.core.identity import DiskIdentity, read_identity
-from quorate.consensus.storage.backup_format import read
-from quorate.netsim.world.world import World
+from quorate.netsim.world.backups import BackupDownload, recover_host, restore_host
 from quorate.scheduling.model.options import PartitionOptions, TaskOptions
 from quorate.testing import Cluster
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
@@ -30,36 +24,11 @@ class DivergingCluster(ScenarioCluster):
         self.world.watchers += [FencesAcrossRecoveries(self.world).step, SupersededPeersIdle().step]
 
 
-def _recover(world: World, peer: PeerId) -> None:
-    """Run `quorate recover` on a stopped peer."""
-    host = world.hosts[peer]
-    identity = read_identity(host.disk, "sim", peer)
-    assert identity is not None
-    for batch in force_new_cluster(host.disk, identity, _nonce(world, peer), host.clock.wall_ms()):
-        host.disk.apply_offline(batch)
-
-
 def _save_backup(cluster: ScenarioCluster) -> bytes:
-    leader = cluster.peer(cluster.leader())
-    backups: list[BackupStream | Refused] = []
-    leader.backups.request(leader.now() + 10.0, backups.append)
-    cluster.world.wake(leader.id)
-    cluster.run_until(lambda: bool(backups), 11.0, "the backup is ready")
-    assert isinstance(backups[0], BackupStream)
-    return b"".join(backups[0].chunks())
-
-
-def _restore(cluster: ScenarioCluster, peer: PeerId, backup: bytes) -> None:
-    """Restore a backup on a stopped peer with an empty disk."""
-    contents, host, nonce = verify_backup(BytesIO(backup)), cluster.host(peer), _nonce(cluster.world, peer)
-    state = [part for part in read(BytesIO(backup)) if isinstance(part, bytes)]
-    identity = DiskIdentity("sim", peer, nonce, 1 << 47, "", {}, "", 0, 0, contents.header.lineage)
-    for batch in restore_from_backup(contents.snapshot, state, identity, cluster.ids, nonce, host.clock.wall_ms()):
-        host.disk.apply_offline(batch)
-
-
-def _nonce(world: World, peer: PeerId) -> str:
-    return f"{world.stream(f'recovery {peer} {world.now}').getrandbits(128):032x}"
+    world = cluster.world
+    BackupDownload(world, cluster.host(cluster.leader()), None, lambda _backup: None)
+    cluster.run_until(lambda: bool(world.backups), 11.0, "the backup is complete")
+    return world.backups[0].data
 
 
 def _start_new_cluster(cluster: ScenarioCluster, peer: PeerId, backup: bytes = b"") -> None:
@@ -67,9 +36,9 @@ def _start_new_cluster(cluster: ScenarioCluster, peer: PeerId, backup: bytes = b
     cluster.world.kill(peer)
     if backup:
         cluster.world.wipe(peer)
-        _restore(cluster, peer, backup)
+        restore_host(cluster.world, peer, backup)
     else:
-        _recover(cluster.world, peer)
+        recover_host(cluster.world, peer)
     cluster.world.start(peer)
 
 
@@ -110,7 +79,7 @@ def permanent_quorum_loss() -> None:
     cluster.run(1.0)
     for peer in cluster.ids:
         cluster.world.kill(peer)
-    _recover(cluster.world, survivor)
+    recover_host(cluster.world, survivor)
     old_files = dict(cluster.host(returning).disk.files)
     cluster.world.start(survivor)
     cluster.run_until(lambda: cluster.has_session(survivor), 10.0, f"{survivor} opens a session in the new cluster")
@@ -135,24 +104,6 @@ def permanent_quorum_loss() -> None:
     cluster.run_until(
         lambda: all(cluster.peer(survivor).raft.is_voter(peer) for peer in cluster.ids), 30.0, "all peers are voters"
     )
-    cluster.finish()
-
-
-def new_cluster_from_backup() -> None:
-    """Restore a backup on one peer and let the others join with empty disks. Every task must be present."""
-    cluster = ScenarioCluster(139)
-    leader = cluster.leader()
-    before = cluster.write(leader, 30)
-    backup = _save_backup(cluster)
-    for peer in cluster.ids:
-        cluster.world.kill(peer)
-        cluster.world.wipe(peer)
-    _restore(cluster, cluster.ids[0], backup)
-    for peer in cluster.ids:
-        cluster.world.start(peer)
-    cluster.run_until(lambda: all(cluster.has_session(peer) for peer in cluster.ids), 30.0, "every peer has a session")
-    lost = [task for task in before if cluster.find(cluster.ids[1], task) is None]
-    require(not lost, "complete_backup", f"{len(lost)} tasks are missing in the new cluster")
     cluster.finish()
 
 
@@ -208,7 +159,7 @@ def repeated_recoveries_and_restores() -> None:
         _run_task(cluster, "a")
     cluster.world.start("c")
     _require_superseded(cluster, "c")
-    _recover(cluster.world, "b")
+    recover_host(cluster.world, "b")
     cluster.world.start("b")
     _require_superseded(cluster, "a")
     _run_task(cluster, "b")
@@ -288,7 +239,7 @@ def recovered_peer_lacks_published_values() -> None:
         seen = handle.read(_latest).version
         world.kill("b")
         world.kill("c")
-        _recover(world, "a")
+        recover_host(world, "a")
         world.start("a")
         cluster.run(20)
         handle.signal(_number, 3)

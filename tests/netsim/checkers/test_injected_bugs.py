@@ -63,6 +63,7 @@ SCENARIOS = (
     runs.MULTI_LOCK,
     runs.SHARDED,
     runs.SMALL_HISTORY,
+    runs.REPLACED,
     runs.WORKFLOWS,
     runs.QUICK_CHILDREN,
     runs.PUBLISHES,

@@ -5,15 +5,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.consensus.admin.restore import force_new_cluster
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.resources.builds import rank_build
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Done
 from quorate.consensus.raft import compaction
-from quorate.consensus.raft.core.identity import read_identity
 from quorate.netsim.scenario.scenario import Conditions
+from quorate.netsim.world.backups import recover_host
 from quorate.netsim.world.releases import CURRENT_RELEASE, NEXT_RELEASE
 from quorate.netsim.world.world import World
 from tests.netsim.cluster import running, submit, wait_for_reply
@@ -74,11 +73,8 @@ class Cluster:
         """Stop all peers, and force a new cluster on one that runs the current release."""
         for live in self.world.live_peers():
             self.world.kill(live.id)
-        host = self.world.hosts[peer]
-        identity = read_identity(host.disk, "sim", peer)
-        assert identity is not None
-        for batch in force_new_cluster(host.disk, identity, "1" * 32, host.clock.wall_ms()):
-            host.disk.apply_offline(batch)
+        self.world.install(peer, CURRENT_RELEASE)
+        recover_host(self.world, peer)
         self.install(peer, CURRENT_RELEASE)
 
     def assert_healthy(self) -> None:

@@ -415,3 +415,11 @@ def test_only_the_largest_shares_of_a_full_history_lose_rows() -> None:
 
 def test_peers_report_the_rows_that_none_of_them_has() -> None:
     every_history_is_deleted()
+
+
+def test_backup_is_the_state_at_its_index_and_a_restored_cluster_continues() -> None:
+    worlds: list[World] = []
+    result = play(runs.RESTORED, runtime=serve_scripts, observers=[worlds.append])
+    assert result.violation is None, result.violation
+    assert result.faults == {"restore": 2}
+    assert len(worlds[0].backups) >= 3

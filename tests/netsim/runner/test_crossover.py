@@ -19,8 +19,10 @@ def test_every_workload_is_combined_with_every_fault() -> None:
         assert scenario.load is not None
         covered.update((work, fault.do) for work in scenario.load.controls for fault in scenario.faults)
     unsharded = GENERATORS.keys() - PROFILES["shards"].controls.keys()
+    unsharded -= {"backups", "ignored_children", "repeats"}  # The `procedures` profile combines these with its faults.
     kinds = FAULT_KINDS.keys() - {"campaign"}  # Only the profile without tasks forces elections.
     kinds.remove("faulty_release")  # It needs an available older voter, which other faults would take away.
+    kinds -= {"restore", "recover", "replace"}
     assert not {(work, kind) for work in unsharded for kind in kinds} - covered
 
 
