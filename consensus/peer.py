@@ -179,7 +179,7 @@ class Peer:
         """
         self.replica.proposer.wait_for_level = self.upgrades.wait_for_level
         self.replica.on_snapshot_installed = self._resync_work
-        self.replica.on_snapshot_begun = self.backups.on_snapshot_begun
+        self.replica.on_snapshot_begun = self.backups.capture_pending
         self.proctor.on_lease_lost = self.attempts.on_lease_lost
         self.attempts.island = self.outbox.island = self.island
         self.blobs.offline_blobs = self.island.list_blobs

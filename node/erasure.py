@@ -98,4 +98,4 @@ class FileEraser:
         needed_bytes = 2 * self._history.disk_bytes() + peer.settings.free_space_floor_bytes
         if peer.ports.disk.free_bytes() < needed_bytes:
             raise OSError(errno.ENOSPC, f"rewriting the history needs {needed_bytes:,} bytes of free disk space")
-        await self._history.erase(peer.machine.deletion_floor(peer.replica.cluster_time.age()))
+        await self._history.erase(peer.machine.deletion_floor())

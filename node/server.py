@@ -530,7 +530,7 @@ class Node:
             self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S, running), lambda _result: None)
         if now - self._pruned_at >= MAINTENANCE_INTERVAL_S and not self.peer.replica.divergence.quarantined:
             self._pruned_at = now
-            self.history.shrink(self.peer.machine.deletion_floor(age))
+            self.history.shrink(self.peer.machine.deletion_floor())
         if now - self._files_checked_at >= MAINTENANCE_INTERVAL_S and not self._failure.done():
             self._files_checked_at = now
             self._check_files()

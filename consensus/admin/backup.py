@@ -9,7 +9,6 @@ Invariants:
 - Verification does not trust the peer's history. It compares the rows with the totals in the replicated state.
 """
 
-import errno
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -26,7 +25,7 @@ from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.storage import backup_format
-from quorate.consensus.storage.backup_format import VERSION, BackupHeader, InvalidBackupError
+from quorate.consensus.storage.backup_format import VERSION, AbortedBackupError, BackupHeader, InvalidBackupError
 from quorate.consensus.storage.snapshot import InvalidSnapshotError, SnapshotHeader, SnapshotParser, snapshot_name
 from quorate.conversion.blobs import BlobHash, BlobId, namespace_of, size_of
 from quorate.scheduling.model.history import HistoryRow
@@ -42,8 +41,6 @@ DISK_RESERVE_BYTES = 256 * 1024 * 1024
 """The space above `free_space_floor_bytes` at which a backup fails, unless it began with less than twice as much."""
 CHECK_INTERVAL_S = 0.25
 SLICE_BYTES = 256 * 1024
-AGE_MARGIN_MS = 1_000
-"""How far an earlier estimate of the cluster's age, by which rows were deleted, may exceed the one in a backup."""
 
 _TOO_MANY = Refused("overloaded", "cannot create a backup, because too many are in progress; retry later")
 TIMED_OUT = Refused("overloaded", "cannot create a backup, because the snapshot timed out; retry later")
@@ -68,6 +65,8 @@ class BackupContents(msgspec.Struct, frozen=True):
     """The number of finished tasks in the history at the time of the backup."""
     lost_blobs: list[BlobId]
     """The blobs to which the state refers, but of which the backup has no intact copy."""
+    missing: str
+    """Describes the blobs and the rows of the history that the backup lacks. It is empty if the backup is complete."""
 
     @property
     def live_tasks(self) -> int:
@@ -78,23 +77,14 @@ class BackupContents(msgspec.Struct, frozen=True):
         return len(self.machine.schedules.records)
 
 
-class MissingRowsError(InvalidBackupError):
-    """The backup is intact, but its history lacks rows that its state counts. `contents` describes the remainder."""
-
-    def __init__(self, missing_tasks: int, contents: BackupContents) -> None:
-        missing = f"{missing_tasks:,} of the finished tasks" if missing_tasks else "journals or idempotency keys"
-        super().__init__(f"the backup's history lacks {missing}")
-        self.contents = contents
-
-
 class _RowAudit:
     """Compares the rows of a backup with the blocks in which its state counts them (see `retention.py`)."""
 
-    def __init__(self, machine: StateMachine, age: int) -> None:
+    def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
         self.tasks = 0
         self._last_end = 0
-        floor = machine.history_floor(max(age, machine.age) + AGE_MARGIN_MS)
+        floor = machine.deletion_floor()
         # A block counts all its rows until the last one expires, whereas peers delete them one by one.
         self._unseen = {
             share.id: [copy(block) for block in share.blocks if block.from_age > floor.age_of(share.is_failure)]
@@ -115,26 +105,27 @@ class _RowAudit:
             blocks[position].tasks -= footprint.tasks
             blocks[position].size_bytes -= footprint.size_bytes
 
-    def check(self, contents: BackupContents) -> None:
-        """Raise `MissingRowsError` unless every row was added. Sizes also reveal the rows that are not tasks."""
+    def describe_missing(self) -> str:
+        """Describe the rows that were not added, or return "". Sizes also reveal the rows that are not tasks."""
         incomplete = [block for blocks in self._unseen.values() for block in blocks if block.size_bytes > 0]
-        if incomplete:
-            raise MissingRowsError(sum([max(0, block.tasks) for block in incomplete]), contents)
+        if tasks := sum([max(0, block.tasks) for block in incomplete]):
+            return f"{tasks:,} of the finished tasks"
+        return "journals or idempotency keys of finished tasks" if incomplete else ""
 
 
-def verify_backup(file: backup_format.Readable) -> BackupContents:
+def verify_backup(file: backup_format.Readable, *, allow_incomplete: bool = False) -> BackupContents:
     """Check every byte of a backup and rebuild its state as a peer would, which proves that it can be restored.
 
     Raises:
-        MissingRowsError: The file is intact, but lacks a part of the history.
-        InvalidBackupError: The file is truncated or corrupt.
+        InvalidBackupError: The file is truncated or corrupt. Unless `allow_incomplete` is set, the same applies if it
+            lacks a row of the history or a blob.
     """
     parts = backup_format.read(file)
     header = next(parts, None)
     if not isinstance(header, BackupHeader):
         raise InvalidBackupError("the backup has no header")
     snapshot, machine = _read_state(header, parts)
-    audit = _RowAudit(machine, header.age)
+    audit = _RowAudit(machine)
     digest = BlobHash("")
     intact = set[BlobId]()
     for part in parts:
@@ -149,9 +140,11 @@ def verify_backup(file: backup_format.Readable) -> BackupContents:
         else:
             raise InvalidBackupError("the backup is corrupt: its snapshot is longer than its header states")
     lost = [blob for blob in sorted(machine.blobs.records.keys() - intact) if blob in machine.blobs.references]
-    contents = BackupContents(header, snapshot, machine, audit.tasks, lost)
-    audit.check(contents)
-    return contents
+    lost_text = f"{len(lost):,} of the large values" if lost else ""
+    missing = " and ".join(filter(None, [audit.describe_missing(), lost_text]))
+    if missing and not allow_incomplete:
+        raise InvalidBackupError(f"the backup lacks {missing}")
+    return BackupContents(header, snapshot, machine, audit.tasks, lost, missing)
 
 
 def _read_state(header: BackupHeader, parts: Iterator[backup_format.BackupPart]) -> tuple[SnapshotHeader, StateMachine]:
@@ -181,7 +174,6 @@ class _Capture:
         members = replica.raft.config.members.keys()
         self.index = replica.raft.applied_index
         self.wall_ms = replica.ports.clock.wall_ms()
-        self.age = replica.cluster_time.age()
         self.end_seq = machine.end_seq
         self.floor = machine.deletion_floor()
         self.blobs = sorted(machine.blobs.records)
@@ -204,9 +196,7 @@ class BackupStream:
         raft = replica.raft
         index, _, size = raft.compaction.newest
         version = replica.settings.version
-        self.header = BackupHeader(
-            VERSION, version, raft.cluster, raft.me, capture.wall_ms, index, size, raft.lineage, capture.age
-        )
+        self.header = BackupHeader(VERSION, version, raft.cluster, raft.me, capture.wall_ms, index, size, raft.lineage)
         self.next_blob = ""
         """The blob that the reader must fetch and verify when `chunks` has yielded an empty chunk."""
         self.failure = ""
@@ -234,6 +224,8 @@ class BackupStream:
                     break
         except OSError as error:
             self._fail(f"a file cannot be read ({error})")
+        except AbortedBackupError as error:
+            self._fail(str(error))
         if self.failure:
             yield backup_format.encode_failure(self.failure)
 
@@ -245,8 +237,8 @@ class BackupStream:
             self._fail("the peer was quarantined; use another peer")
         elif held_bytes > MAX_HELD_BYTES + 2 * self._capture.history_bytes:
             self._fail(
-                f"the download is so slow that the peer has had to keep {held_bytes:,} bytes of later changes to its "
-                "history; save the backup closer to the peer, or at a quieter time"
+                f"this or another download is so slow that the peer has had to keep {held_bytes:,} bytes of later "
+                "changes to its history; save the backup closer to the peer, or at a quieter time"
             )
         # Once the view is closed, the history needs room to copy the held changes into its database.
         elif replica.ports.disk.free_bytes() - held_bytes < self._min_free_bytes:
@@ -282,7 +274,7 @@ class BackupStream:
                     yield BlobChunk(blob, offset, replica.ports.blobs.files.read(blob, offset, SLICE_BYTES))
             elif blob in self._capture.needed_blobs and not replica.blobs.is_unheld(blob):
                 advice = "try again, preferably on a voter, because voters store every value"
-                raise OSError(errno.ENOENT, f"the peer could not fetch the large value {blob}; {advice}")
+                raise AbortedBackupError(f"it could not fetch the large value {blob}; {advice}")
 
 
 def _choose_min_free_bytes(replica: Replica) -> int:
@@ -331,8 +323,8 @@ class BackupService:
         self._requests.append(_Request(deadline, reply))
         self._on_changed()
 
-    def on_snapshot_begun(self) -> None:
-        """Capture the rest of the state for the requests that need a snapshot."""
+    def capture_pending(self) -> None:
+        """Capture the history and the blobs for the waiting requests. The state must equal a snapshot."""
         for request in self._requests:
             if request.capture is None and self._replica.history_complete:
                 try:
@@ -360,7 +352,7 @@ class BackupService:
         if isinstance(request.capture, _Capture) and request.capture.index < newest_index:
             request.drop_capture()  # The leader's snapshot has replaced the awaited one.
         if newest_index == raft.applied_index:
-            self.on_snapshot_begun()  # The state has not changed since that snapshot.
+            self.capture_pending()  # The state has not changed since that snapshot.
         capture = request.capture
         if isinstance(capture, Refused):
             return capture

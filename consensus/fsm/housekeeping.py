@@ -169,14 +169,7 @@ def _expire_history(pool: str, *, is_failure: bool) -> tuple[Job, Job]:
     rows_step = partial(retention.expire, is_failure)
     return (
         Job(f"blob_index.{pool}.rows.head", blobs_due, blobs_step, is_cleanup=True),
-        Job(
-            f"history.index.{pool}.expiring.head",
-            rows_due,
-            rows_step,
-            is_cleanup=True,
-            is_tracked=True,
-            idle_due=partial(retention.next_idle_expiry, is_failure),
-        ),
+        Job(f"history.index.{pool}.expiring.head", rows_due, rows_step, is_cleanup=True, is_tracked=True),
     )
 
 

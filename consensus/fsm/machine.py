@@ -311,10 +311,14 @@ class StateMachine:
         """
         return find_floor(self._store, max(age, self.age) - self.adjustments.revoked_ms)
 
-    def deletion_floor(self, age: int = 0) -> RetentionFloor:
-        """Return the part of `history_floor` that no clock correction can undo, so that it can be deleted from disk."""
+    def deletion_floor(self) -> RetentionFloor:
+        """Return the part of `history_floor` that nothing can undo, so that it can be deleted from disk.
+
+        It ignores the time since the last entry. After a restart, that time counts as downtime, which a clock
+        correction can revoke. A longer retention period would then bring back rows that no peer has.
+        """
         clocks = self.adjustments
-        return find_floor(self._store, max(age, self.age) - clocks.revoked_ms - clocks.unconfirmed_ms)
+        return find_floor(self._store, self.age - clocks.revoked_ms - clocks.unconfirmed_ms)
 
     def list_recent_rows(self) -> list[HistoryRow]:
         """Return the rows of the history that are still in the replicated state, in order."""

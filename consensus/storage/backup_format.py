@@ -25,7 +25,7 @@ from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.messages import BlobChunk
 from quorate.consensus.storage.snapshot import FRAME, MAX_FRAME_PAYLOAD, encode_frame
 from quorate.scheduling.model.history import HistoryRow, decode_row
-from quorate.scheduling.model.types import Count, Instant, Ms
+from quorate.scheduling.model.types import Count, Ms
 
 MAGIC = b"QRTSAVE1"
 VERSION = 1
@@ -51,8 +51,6 @@ class BackupHeader(msgspec.Struct, frozen=True, array_like=True):
     index: Index
     state_bytes: Count
     lineage: Lineage = Lineage()
-    age: Instant = 0
-    """The cluster's age at the time of the backup. In an idle cluster, rows have expired since the last log entry."""
 
 
 BackupPart = BackupHeader | bytes | list[HistoryRow] | BlobChunk

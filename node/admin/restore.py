@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TypeVar, cast
 
 from quorate.consensus.admin import restore as admin_restore
-from quorate.consensus.admin.backup import BackupContents, MissingRowsError, verify_backup
+from quorate.consensus.admin.backup import BackupContents, verify_backup
 from quorate.consensus.compatibility.startup import describe_writer, verify_data_dir
 from quorate.consensus.fsm.recovery import LATEST_MS
 from quorate.consensus.protocol.messages import BlobChunk
@@ -132,19 +132,16 @@ def restore(config: ClusterConfig, peer_id: str, file: Path, *, allow_incomplete
     The other peers then join with empty directories.
 
     Raises:
-        InvalidBackupError: The backup is corrupt, or it lacks a part of the history and `allow_incomplete` is not set.
-        RestoreError: The backup is from another shard, the cluster still has a quorum, the data directory is not
-            empty, or the clock is obviously wrong.
+        InvalidBackupError: The backup is truncated or corrupt.
+        RestoreError: The backup is incomplete or from another shard, the cluster still has a quorum, the data directory
+            is not empty, or the clock is obviously wrong.
         DirectoryInUseError: The peer is running.
         OSError: A file cannot be read or written.
     """
-    try:
-        with file.open("rb") as stream:
-            backup = verify_backup(stream)
-    except MissingRowsError as error:
-        if not allow_incomplete:
-            raise
-        backup = error.contents
+    with file.open("rb") as stream:
+        backup = verify_backup(stream, allow_incomplete=True)
+    if backup.missing and not allow_incomplete:
+        raise RestoreError(f"the backup lacks {backup.missing}; use another one, or add --allow-incomplete")
     _require_same_shard(config, peer_id, backup)
     _require_no_quorum(config, peer_id)
     data = config.peer(peer_id).data

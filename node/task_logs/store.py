@@ -272,5 +272,5 @@ def is_obsolete(peer: Peer, log: LogId) -> bool:
     task = peer.find(log.task)
     if task is None and (row := peer.ports.history.find(log.task)) is not None:
         # A clock correction may bring back a task that has expired but cannot be deleted yet.
-        task = row if peer.machine.deletion_floor(peer.replica.cluster_time.age()).retains(row) else None
+        task = row if peer.machine.deletion_floor().retains(row) else None
     return task is None or log.seq not in (task.seq, OFFLINE)

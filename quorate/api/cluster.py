@@ -419,6 +419,8 @@ DRAIN: Final = PEER.action(
     DrainInfo,
     retry=IDEMPOTENT,
 )
+BACKUP_WAIT_S: Final = 300.0
+"""How long a peer may take to write the snapshot for a backup, before it begins its response."""
 BACKUP: Final = read(
     "/v1/snapshot",
     "snapshot",

@@ -63,7 +63,7 @@ DIGESTS: dict[int, dict[str, str]] = {
         "file names": "6204630a618679a9",
         "log files": "90b60f1ccb81d47f",
         "snapshot files": "6edaa2d697affdde",
-        "backup files": "70583d891038279d",
+        "backup files": "d5c1b06c441fdab6",
         "outbox and island files": "cf60af0c629826bc",
         "history rows": "8bb9be5af4630c39",
         "large values": "32eedf7268e78ed9",

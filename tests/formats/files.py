@@ -82,7 +82,7 @@ def list_rows(entries: list[bytes]) -> list[HistoryRow]:
     return [row for row in rows if machine.deletion_floor().retains(row) and not machine.is_purged(row.end_seq)]
 
 
-def write_backup(machine: StateMachine, rows: list[HistoryRow], version: str, age: int = 0) -> Iterator[bytes]:
+def write_backup(machine: StateMachine, rows: list[HistoryRow], version: str) -> Iterator[bytes]:
     """Yield a backup in the format of `quorate snapshot save`."""
     writer, snapshot = SnapshotWriter(), machine.begin_snapshot()
     members = RaftConfig(0, {"a": RaftMember(hashlib.blake2b(b"a", digest_size=16).hexdigest())})
@@ -91,6 +91,6 @@ def write_backup(machine: StateMachine, rows: list[HistoryRow], version: str, ag
         state.append(writer.chunk(chunk))
     state.append(writer.end())
     header = backup_format.BackupHeader(
-        backup_format.VERSION, version, "formats", "a", START_MS, machine.index, writer.size, age=age
+        backup_format.VERSION, version, "formats", "a", START_MS, machine.index, writer.size
     )
     yield from backup_format.write(header, state, [rows])

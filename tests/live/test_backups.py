@@ -27,6 +27,14 @@ from quorate.consensus.admin import backup
 backup.MAX_HELD_BYTES = -(2**40)
 backup.CHECK_INTERVAL_S = 0.001
 """
+SLOW_SNAPSHOT = """
+import time
+from quorate.consensus.replica.history import HistoryGatedSnapshot
+chunk, until = HistoryGatedSnapshot.chunk, {}
+def slow_chunk(self, size):
+    return b"" if time.monotonic() < until.setdefault(self, time.monotonic() + 4) else chunk(self, size)
+HistoryGatedSnapshot.chunk = slow_chunk
+"""
 
 
 @pytest.fixture
@@ -110,7 +118,7 @@ def test_backup_that_lacks_a_row_is_rejected_unless_the_operator_accepts_it(
         database.execute("DELETE FROM ended WHERE end_seq = 2")
     assert main(save) == 7
     assert backup.read_bytes() == complete
-    assert main(["snapshot", "inspect", str(incomplete)]) == 1
+    assert main(["snapshot", "inspect", str(incomplete)]) == 7
     assert restore(peer, incomplete) == 1
     assert capsys.readouterr().err.count("lacks 1 of the finished tasks") == 3
     assert restore(peer, incomplete, "--allow-incomplete") == 0
@@ -124,8 +132,13 @@ def test_backup_that_the_peer_gives_up_says_why_and_keeps_the_previous_file(
     pad_history(client)
     restart(peer, SMALL_HOLD)
     assert main(["--cluster", str(peer.file), "snapshot", "save", str(backup)]) == 2
-    assert "the download is so slow" in capsys.readouterr().err
+    assert "download is so slow" in capsys.readouterr().err
     assert [(file, file.read_bytes()) for file in tmp_path.glob("nightly*")] == [(backup, b"yesterday")]
     with pytest.raises(http.client.IncompleteRead), stalled_download(peer, backup):
         pass
     assert client.count() == PADDING
+
+
+def test_command_waits_longer_than_its_timeout_for_the_snapshot(peer: LiveCluster, tmp_path: Path) -> None:
+    restart(peer, SLOW_SNAPSHOT)
+    assert main(["--cluster", str(peer.file), "--timeout", "3", "snapshot", "save", str(tmp_path / "backup")]) == 0

@@ -128,7 +128,8 @@ def test_unread_values_are_repaired_or_reported_as_lost(
             assert "blob_damaged" in cluster.log(peer)
         assert find_loss().endswith(f"This affects {affected}.")
         assert "name the affected tasks" in run("status")[0]
-        warning = run("snapshot", "save", backup)[1]
+        assert main(["--cluster", str(cluster.file), "snapshot", "save", backup]) == 7
+        warning = capsys.readouterr().err
         assert affected in warning
         assert spared not in warning
 
@@ -143,8 +144,8 @@ def test_backup_of_a_single_peer_finds_lost_values_at_once(tmp_path: Path, capsy
     with LiveCluster(tmp_path, "a").running() as peer, connect(peer, "a") as client:
         tasks = [client.options(held=True).submit("builtin.echo", data=os.urandom(100_000)).id for _ in range(20)]
         shutil.rmtree(tmp_path / "data" / "a" / "blobs")
-        assert main(["--cluster", str(peer.file), "snapshot", "save", str(tmp_path / "cluster.backup")]) == 0
-        assert capsys.readouterr().err.split()[-len(tasks) :] == sorted(tasks)
+        assert main(["--cluster", str(peer.file), "snapshot", "save", str(tmp_path / "cluster.backup")]) == 7
+        assert [word for word in capsys.readouterr().err.split() if word in tasks] == sorted(tasks)
         assert client.cluster().lost_values == len(tasks)
 
 
@@ -160,7 +161,7 @@ def test_incomplete_backup_does_not_replace_the_only_copy(tmp_path: Path, capsys
     assert f"saved as {incomplete}" in capsys.readouterr().err
     assert backup.read_bytes() == complete
     assert sorted(tmp_path.glob("nightly.*")) == [backup, incomplete]
-    assert main(["snapshot", "inspect", str(incomplete)]) == 0
+    assert main(["snapshot", "inspect", str(incomplete)]) == 7
 
 
 def test_command_that_reads_a_lost_result_points_to_the_repair(

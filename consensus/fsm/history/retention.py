@@ -31,8 +31,6 @@ from quorate.scheduling.model.task import Task, TaskId
 
 BLOCKS = 128
 """A block holds at most about 1/128 of the capacity of its pool, and spans at most 1/128 of the retention period."""
-WARNING_RATIO = 0.8
-"""The usage of a limit from which health warns."""
 MIN_BLOCK_MS = 1_000
 PAGE_BYTES = 4_096
 ROW_BYTES = 228
@@ -185,21 +183,6 @@ def next_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int:
     return deletion_time(store, oldest_age, is_failure)
 
 
-def next_idle_expiry(is_failure: bool, store: Store, timer: tuple[int, str]) -> int | None:
-    """Return when an idle cluster needs a log entry to expire a block, or None if a later entry will do.
-
-    `timer` identifies the oldest block of a share, and `is_failure` selects the pool. The block must expire on time if
-    the health report could otherwise keep warning about its rows. That is always so in the pool of failures, because
-    the report counts the unread signals of failed tasks. In the other (ordinary) pool, it is so only while that pool
-    is almost full.
-    """
-    ordinary = store.history.index.ordinary
-    bounds = store.bounds
-    has_many_tasks = ordinary.tasks >= WARNING_RATIO * bounds.history_rows
-    is_almost_full = has_many_tasks or ordinary.size_bytes >= WARNING_RATIO * bounds.history_bytes
-    return next_expiry(is_failure, store, timer) if is_failure or is_almost_full else None
-
-
 def expire(is_failure: bool, store: Store, timer: tuple[int, str]) -> None:
     """Stop counting the oldest block of a share, whose retention period has ended. Delete a share without blocks.
 
@@ -238,12 +221,17 @@ def _needs_new_block(store: Store, share: HistoryShare, age: int) -> bool:
     """Return whether the newest block of a share is too old or too large to take further rows."""
     block = share.blocks[-1]
     bounds = store.bounds
-    if age > block.until_age:
+    # The second limit is the lower one if the retention period has been shortened since the block began.
+    if age > block.until_age or age > block.from_age + _block_span_ms(store, share.is_failure):
         return True
     # A block is full at 1/`BLOCKS` of a limit of its pool. The pool of failures has no limit on its number of tasks.
     if share.is_failure:
         return block.size_bytes * BLOCKS >= bounds.failure_bytes
     return block.size_bytes * BLOCKS >= bounds.history_bytes or block.tasks * BLOCKS >= bounds.history_rows
+
+
+def _block_span_ms(store: Store, is_failure: bool) -> int:
+    return max(MIN_BLOCK_MS, retention_ms(store, is_failure) // BLOCKS)
 
 
 def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
@@ -257,7 +245,7 @@ def _open_block(store: Store, footprint: Footprint, age: int) -> HistoryShare:
     share = store.history.shares.records.get((is_failure, namespace))
     if share is None:
         store.history.shares.put(share := HistoryShare(is_failure, namespace))
-    until_age = age + max(MIN_BLOCK_MS, retention_ms(store, is_failure) // BLOCKS)
+    until_age = age + _block_span_ms(store, is_failure)
     with store.history.shares.edit(share):
         share.blocks.append(HistoryBlock(footprint.first_seq, footprint.last_seq, age, until_age))
     # Make sure that housekeeping runs when the share's oldest block expires.

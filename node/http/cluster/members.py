@@ -146,8 +146,10 @@ async def drain_peer(service: HttpService, request: HttpRequest, body: DrainRequ
     return DrainInfo(name, member.state, member.running)
 
 
-BACKUP_TIMEOUT_S = 300.0
-"""Seconds allowed for preparing a backup. The whole state must be written to disk before the download starts."""
+QUORUM_WAIT_S = 5.0
+"""How long a backup waits for a quorum. The timeout of its request is far longer, because it covers the snapshot."""
+BLOB_WAIT_S = 30.0
+"""How long a backup waits for a blob. A client leaves a silent stream after 45 seconds, and would miss the reason."""
 
 
 @route(api.BACKUP)
@@ -158,7 +160,7 @@ async def get_snapshot(service: HttpService, request: HttpRequest) -> web.Stream
             "later or use another peer"
         )
         raise ProblemError(503, "history_incomplete", detail, retry_after_s=5)
-    await service.gateway.read_index(request.timeout_s())
+    await service.gateway.read_index(min(request.timeout_s(), QUORUM_WAIT_S))
     if service.peer.blobs.count_without_room():
         detail = (
             f"cannot create a backup, because the data disk of peer {service.peer.id} has no room for the large values "
@@ -194,8 +196,13 @@ async def _open_backup(service: HttpService) -> BackupStream:
         elif isinstance(backup, BackupStream):
             backup.close()
 
-    service.peer.backups.request(service.peer.now() + BACKUP_TIMEOUT_S, on_ready)
-    outcome = await service.gateway.await_future(opened, BACKUP_TIMEOUT_S, TIMED_OUT)
+    service.peer.backups.request(service.peer.now() + api.BACKUP_WAIT_S, on_ready)
+    try:
+        outcome = await service.gateway.await_future(opened, api.BACKUP_WAIT_S, TIMED_OUT)
+    except asyncio.CancelledError:
+        if not opened.cancelled():  # The client has disconnected just as the backup became ready.
+            on_ready(opened.result())
+        raise
     if isinstance(outcome, Refused):
         raise ProblemError(503, outcome.reason, outcome.detail, retry_after_s=10)
     return outcome
@@ -204,5 +211,5 @@ async def _open_backup(service: HttpService) -> BackupStream:
 async def _fetch_blob(service: HttpService, blob: BlobId) -> None:
     peer = service.peer
     fetched = asyncio.Event()
-    peer.blobs.fetch_unless_lost(blob, peer.now() + BACKUP_TIMEOUT_S, lambda _outcome, _index: fetched.set())
+    peer.blobs.fetch_unless_lost(blob, peer.now() + BLOB_WAIT_S, lambda _outcome, _index: fetched.set())
     await fetched.wait()

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from quorate.api.cluster import BACKUP, BACKUP_WAIT_S
 from quorate.api.endpoint import Endpoint
 from quorate.api.shards import FORWARDED_HEADER, SHARD_MAP_HEADER
 from quorate.api.tasks import LINKS_HEADER
@@ -78,7 +79,9 @@ async def build_request(service: HttpService, endpoint: Endpoint[Any], request: 
 
 
 def _find_transfer_s(service: HttpService, endpoint: Endpoint[Any], request: HttpRequest, body: bytes | None) -> float:
-    """Return the time that the other shard may need to replicate, fetch or check the request's large values."""
+    """Return the time that the other shard may need for a backup, or to handle the request's large values."""
+    if endpoint is BACKUP:
+        return BACKUP_WAIT_S
     if body is None or endpoint.name == "blob_upload":
         return transfer_s(request.raw.content_length or service.settings.limits.request_bytes)
     blobs = [request.path_param] if endpoint.name == "blob_download" else find_documents(body)

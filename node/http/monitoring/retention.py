@@ -12,11 +12,12 @@ from typing import Final, NamedTuple
 import structlog
 
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.history.retention import WARNING_RATIO
 from quorate.consensus.fsm.records.history import CapacityLimit, EarlyExpiry, HistoryShare
 from quorate.consensus.replica.replica import Replica
 from quorate.node.http.monitoring.runbooks import Finding
 
+WARNING_RATIO: Final = 0.8
+"""The usage of a limit from which health warns."""
 REPORT_MS: Final = 24 * 3_600_000
 """The time for which a loss remains a health problem, so that an operator still sees it on the next morning."""
 LOG_INTERVAL_S: Final = 60.0

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from quorate.consensus.admin.backup import BackupContents
     from quorate.node.config import ClusterConfig
 
-INCOMPLETE_HINT = "Use another backup file, or restore the rest with `quorate snapshot restore --allow-incomplete`."
-
 
 @click.command(epilog=examples("recover cluster.yaml a --yes"))
 @CLUSTER_FILE
@@ -103,15 +101,12 @@ def _require_quorum_loss(config: ClusterConfig, peer_id: str) -> None:
 @contextmanager
 def translate_storage_errors() -> Iterator[None]:
     """Convert errors about the data directory or the backup file into command errors."""
-    from quorate.consensus.admin.backup import MissingRowsError
     from quorate.consensus.storage.backup_format import InvalidBackupError
     from quorate.node.admin.restore import RestoreError
     from quorate.node.process import DATA_DIRECTORY_ERRORS
 
     try:
         yield
-    except MissingRowsError as error:
-        raise CommandError(f"{error}.", f"Nothing was changed. {INCOMPLETE_HINT}") from error
     except (*DATA_DIRECTORY_ERRORS, InvalidBackupError, RestoreError) as error:
         raise CommandError(f"{error}.", "Nothing was changed.") from error
 
@@ -130,35 +125,25 @@ def save(connection: CliConnection, file: Path) -> None:
     settings and history. FILE is created or replaced only after the backup is complete and verified. Only its owner can
     read it (mode 0600). In a sharded cluster, a backup covers one shard, which you select with --shard.
 
-    If the cluster has lost large values, the backup contains everything else, and a warning lists the affected tasks.
-    Such a backup never replaces an existing FILE, which may have the only copy of those values. It is then saved as
-    FILE.incomplete, and the command exits with code 7. The same always applies if a part of the history is lost.
+    If the cluster has lost large values or finished tasks, FILE is not written, because it may have their only copy.
+    Everything else is then saved as FILE.incomplete, and the command exits with code 7.
     """
-    from quorate.consensus.admin.backup import MissingRowsError
     from quorate.node.system.private_files import commit_file, replace_file
 
     if str(file) == "-":
         raise click.UsageError("FILE cannot be the standard output, because the backup is verified in a file.")
-    incomplete = file.with_name(f"{file.name}.incomplete")
     with connection.client() as client, replace_file(file) as written:
         _download(client, written)
-        try:
-            summary = _verify_backup(Path(written.name), "The download", "No backup was saved. Try again.")
-        except MissingRowsError as error:
+        backup = _verify_backup(Path(written.name), "The download", "No backup was saved. Try again.")
+        if backup.missing:
+            incomplete = file.with_name(f"{file.name}.incomplete")
             commit_file(written, incomplete)
             raise CommandError(
-                f"{file} was not written, because {error}.",
-                f"The peer has lost these rows, so try another peer. Everything else was saved as {incomplete}.",
-                ExitCode.FAILED,
-            ) from error
-        if "lost_values" in summary and file.exists():
-            commit_file(written, incomplete)
-            raise CommandError(
-                f"{file} was not replaced, because it may have the only copy of the lost values.",
-                f"The new backup was saved as {incomplete}. It can be restored, and contains everything else.",
+                f"{file} was not written, because the backup lacks {backup.missing}.",
+                f"Everything else was saved as {incomplete}. Keep your earlier backups, and try another peer.",
                 ExitCode.FAILED,
             )
-    connection.output.record(summary)
+    connection.output.record(_summarize(backup, file))
 
 
 def _download(client: Client, file: IO[bytes]) -> None:
@@ -184,42 +169,41 @@ def _download(client: Client, file: IO[bytes]) -> None:
 def inspect(file: Path, output: str | None) -> None:
     """Verify a backup file and summarize its contents.
 
-    This command does not need a running cluster.
+    This command does not need a running cluster. It exits with code 7 if the backup is intact but incomplete.
     """
-    from quorate.consensus.admin.backup import MissingRowsError
-
-    try:
-        summary = _verify_backup(file, str(file), "Use another backup file.")
-    except MissingRowsError as error:
-        raise CommandError(f"{file} is not a valid backup: {error}.", INCOMPLETE_HINT) from error
-    resolve_output(output).record(summary)
+    backup = _verify_backup(file, str(file), "Use another backup file.")
+    resolve_output(output).record(_summarize(backup, file))
+    if backup.missing:
+        hint = "Use another backup file, or restore the rest with `quorate snapshot restore --allow-incomplete`."
+        raise CommandError(f"{file} lacks {backup.missing}.", hint, ExitCode.FAILED)
 
 
-def _verify_backup(file: Path, subject: str, hint: str) -> dict[str, object]:
-    """Summarize a backup. Raise `MissingRowsError` if it is incomplete, or `CommandError` if it is damaged."""
-    from quorate.consensus.admin.backup import MissingRowsError, verify_backup
+def _verify_backup(file: Path, subject: str, hint: str) -> BackupContents:
+    """Return the contents of a backup, even of an incomplete one. Raise `CommandError` if it is damaged."""
+    from quorate.consensus.admin.backup import verify_backup
     from quorate.consensus.storage.backup_format import InvalidBackupError
 
     try:
         with file.open("rb") as opened:
-            summary = verify_backup(opened)
-    except MissingRowsError:
-        raise
+            backup = verify_backup(opened, allow_incomplete=True)
     except InvalidBackupError as error:
         raise CommandError(f"{subject} is not a valid backup: {error}.", hint) from error
-    _warn_about_lost_values(summary)
-    header = summary.header
-    shard = summary.machine.shards.local
+    _warn_about_lost_values(backup)
+    return backup
+
+
+def _summarize(backup: BackupContents, file: Path) -> dict[str, object]:
+    header = backup.header
+    shard = backup.machine.shards.local
     return {
         "cluster": header.cluster.partition("/")[0],
         **({} if shard is None else {"shard": shard.name}),
         "saved_at": datetime.fromtimestamp(header.at_ms / 1000, UTC).isoformat(timespec="seconds"),
         "index": header.index,
         "by": f"{header.peer}, quorate {header.quorate_version}",
-        "live_tasks": summary.live_tasks,
-        "ended_tasks": summary.ended_tasks,
-        "schedules": summary.schedules,
-        **({"lost_values": len(summary.lost_blobs)} if summary.lost_blobs else {}),
+        "live_tasks": backup.live_tasks,
+        "ended_tasks": backup.ended_tasks,
+        "schedules": backup.schedules,
         "bytes": file.stat().st_size,
     }
 
@@ -227,10 +211,7 @@ def _verify_backup(file: Path, subject: str, hint: str) -> dict[str, object]:
 def _warn_about_lost_values(backup: BackupContents) -> None:
     if not backup.lost_blobs:
         return
-    warn(
-        f"Warning: the backup is incomplete, because {len(backup.lost_blobs):,} of the cluster's large values had no "
-        "intact copy. Keep your earlier backups, which may contain them. These tasks are affected:"
-    )
+    warn("Warning: the backup has no intact copy of the large values of these tasks:")
     for user in backup.machine.blobs.users_of(backup.lost_blobs):
         warn(f"  {user}")
 
@@ -244,7 +225,7 @@ def _warn_about_lost_values(backup: BackupContents) -> None:
 @click.option(
     "--allow-incomplete",
     is_flag=True,
-    help="Accept a backup that lacks finished tasks. Their idempotency keys no longer prevent duplicates.",
+    help="Accept a backup that lacks large values or finished tasks.",
 )
 def restore(backup: Path, file: Path, peer_id: str | None, allow_incomplete: bool) -> None:
     """Create a new cluster from a backup.

@@ -257,7 +257,7 @@ class AsyncOperations(AsyncResource):
         Raises:
             ConnectError: The download was interrupted.
         """
-        request = build_request(cluster_api.BACKUP)
+        request = build_request(cluster_api.BACKUP, wait_s=cluster_api.BACKUP_WAIT_S)
         head = await self._transport.send(request, is_streamed=True)
         async with aclosing(self._transport.read(request, head)) as chunks:
             while True:

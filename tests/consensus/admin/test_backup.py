@@ -4,17 +4,18 @@ from io import BytesIO
 
 import pytest
 
-from quorate.consensus.admin.backup import BackupContents, MissingRowsError, verify_backup
-from quorate.consensus.protocol.commands import Limits
+from quorate.consensus.admin.backup import BackupContents, verify_backup
+from quorate.consensus.protocol.commands import AddBlobs, Limits, SetLimits
 from quorate.consensus.storage.backup_format import InvalidBackupError
+from quorate.conversion.blobs import identify
 from quorate.scheduling.model.history import HistoryRow
 from tests.consensus.fsm.harness import LogHarness, new
 from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 from tests.formats.files import list_rows, write_backup
 
 
-def verify(log: LogHarness, rows: list[HistoryRow], age: int = 0) -> BackupContents:
-    return verify_backup(BytesIO(b"".join(write_backup(log.machine, rows, "1", age))))
+def verify(log: LogHarness, rows: list[HistoryRow]) -> BackupContents:
+    return verify_backup(BytesIO(b"".join(write_backup(log.machine, rows, "1"))))
 
 
 def finish(log: LogHarness, *numbers: int) -> None:
@@ -33,7 +34,7 @@ def test_backup_that_lacks_any_one_row_is_rejected() -> None:
     assert {(type(row).__name__, row.is_failure) for row in rows} >= {("Task", False), ("ArchivedRecord", True)}
     assert verify(log, rows).ended_tasks == 3
     for missing in rows:
-        with pytest.raises(MissingRowsError):
+        with pytest.raises(InvalidBackupError, match="lacks"):
             verify(log, [row for row in rows if row is not missing])
 
 
@@ -58,8 +59,29 @@ def test_backup_may_lack_only_the_rows_of_a_block_that_has_begun_to_expire() -> 
     log.wait(Limits().history_ms // 2)
     finish(log, 3)
     first, second, third = list_rows(log.entries)
-    age = first.ended_age + Limits().history_ms  # The cluster has been idle since the last entry.
-    assert verify(log, [second, third], age).ended_tasks == 2
-    for rows, at_age in (([second, third], age - 30_000), ([second], age)):
-        with pytest.raises(MissingRowsError, match="lacks 1 of the finished tasks"):
-            verify(log, rows, at_age)
+    log.wait(first.ended_age + Limits().history_ms - log.machine.age - 10)
+    with pytest.raises(InvalidBackupError, match="lacks 1 of the finished tasks"):
+        verify(log, [second, third])
+    log.wait(10)
+    assert verify(log, [second, third]).ended_tasks == 2
+    with pytest.raises(InvalidBackupError, match="lacks 1 of the finished tasks"):
+        verify(log, [second])
+
+
+def test_new_rows_are_compared_after_the_retention_period_was_shortened() -> None:
+    log = LogHarness()
+    finish(log, 1)
+    log.done(SetLimits(Limits(history_ms=60_000)))
+    log.wait(70_000)
+    finish(log, 2)
+    with pytest.raises(InvalidBackupError, match="lacks 1 of the finished tasks"):
+        verify(log, [])
+
+
+def test_backup_that_lacks_a_large_value_is_rejected() -> None:
+    log = LogHarness()
+    blob = identify("default", b"large")
+    log.done(AddBlobs("a", "disk", (blob,), {"a": "disk"}))
+    log.submit(new(1, args=b'{"data":{"$quorate":"blob","id":"%b"}}' % blob.encode()))
+    with pytest.raises(InvalidBackupError, match="lacks 1 of the large values"):
+        verify(log, [])

@@ -20,7 +20,7 @@ from tests.mutation.patch import Patcher, override_instance_attribute
 
 def _skip_verification_of_rows(patch: Patcher) -> None:
     """The checker must find a missing row by itself, even if the verification misses it."""
-    patch.setattr(backup._RowAudit, "check", always(None))
+    patch.setattr(backup._RowAudit, "describe_missing", always(""))
 
 
 def end_backup_at_empty_page(patch: Patcher) -> None:
@@ -77,7 +77,7 @@ def back_up_outdated_snapshot(patch: Patcher) -> None:
     advance = BackupService._advance
 
     def use_any_snapshot(service: BackupService, request: Any, now: float) -> object:
-        service.on_snapshot_begun()
+        service.capture_pending()
         request.capture.index = service._replica.raft.compaction.newest[0] or request.capture.index
         return advance(service, request, now)
 
