@@ -4,8 +4,8 @@ msgspec checks the bounds of a field only while it decodes. A value that does no
 without an error, and stops the peer that reads it, possibly days later. Simulations and tests make the writer fail.
 
 Invariants:
-- Every stored record and peer message is encoded by `levels.pack` or `levels.canonical`, and every command by
-  `levels.encode`. This includes the records that others contain as bytes.
+- Every stored record, and every peer message after the handshake, is encoded by `levels.pack` or `levels.canonical`,
+  and every command by `levels.encode`. This includes the records that others contain as bytes.
 - A real peer calls these encoders directly, so the check costs it nothing. It changes no encoding.
 """
 

@@ -320,9 +320,9 @@ _ALL = (
     Mutant(
         in_flight.expire_reopened_client_session, "", (), (("raft", 145),), checkers=[("leases_honored", RAFT_PROFILE)]
     ),
-    Mutant(in_flight.keep_opening_of_reopened_peer_session, "", (), (("raft", 73),)),
+    Mutant(in_flight.keep_opening_of_reopened_peer_session, "", (), (("raft", 18),)),
     Mutant(in_flight.expire_reopened_session_that_holds_a_lock, "", (), (("raft", 297),)),
-    Mutant(in_flight.keep_opening_of_unchanged_peer_session, "", (), (("raft", 73),)),
+    Mutant(in_flight.keep_opening_of_unchanged_peer_session, "", (), (("raft", 253),)),
     Mutant(in_flight.confirm_keepalive_through_next_leader, "", (), (("raft", 0),)),
     Mutant(
         in_flight.confirm_pending_keepalives_on_step_down,
@@ -927,7 +927,7 @@ _ALL = (
         workflows.append_without_fence_check,
         "",
         (),
-        (("workflows", 4),),
+        (("workflows", 8),),
         checkers=[("journals_fenced", runs.LATE_WRITES)],
     ),
     Mutant(workflows.ignore_divergence, "", (), (("workflows", 7),), checkers=[("divergence_held", runs.CHANGED)]),
