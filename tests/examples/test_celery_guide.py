@@ -340,6 +340,28 @@ def test_code_blocks_run(cluster: Cluster) -> None:
     assert cluster.run(names["sum_of_doubles"], 3) == 7
 
 
+@pytest.mark.parametrize(("waits", "state"), [(True, "succeeded"), (False, "cancelled")])
+def test_other_tasks_of_a_failed_group_finish_only_if_the_workflow_waits(
+    cluster: Cluster, waits: bool, state: str
+) -> None:
+    @quorate.task("math.add")
+    def add(x: int, y: int) -> int:
+        if not x:
+            raise quorate.Fail
+        quorate.current().sleep(10)
+        return x + y
+
+    canvas = re.findall(r"```python\n(.*?)```", (ROOT / "docs/celery.md").read_text("utf-8"), re.DOTALL)[-1]
+    canvas = canvas.replace("return -1", "raise")
+    if not waits:
+        canvas = canvas.replace("handle.exception()", "pass")
+    exec(canvas, names := dict[str, Any](__name__="guide", quorate=quorate, add=add))  # noqa: S102
+    cluster.register(add, names["sum_of_doubles"])
+    assert names["sum_of_doubles"].submit(3).exception() is not None
+    cluster.run(60)
+    assert sorted(task.state for task in cluster.tasks(handler="math.add")) == sorted(["failed", state, state])
+
+
 @row("`priority`")
 def test_higher_priority_starts_first(client: quorate.Client) -> None:
     client.pause("queue", "default/ranked")
