@@ -160,7 +160,7 @@ class ForgedCluster:
     # --- delivery
 
     def send(self, message: Message) -> None:
-        self.deliver(codec.encode_message(message))
+        self.deliver(msgspec.msgpack.encode(message))  # `encode_message` would fail the test for an invalid value.
 
     def send_tree(self, kind: type, tree: Any) -> None:
         if kind is Hello:

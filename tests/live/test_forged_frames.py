@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
 
-from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.consensus.protocol.messages import AppendEntries, Hello
 from quorate.node.transport.frames import encode_frame
@@ -31,7 +31,7 @@ def secured(tmp_path: Path) -> Iterator[TlsCluster]:
 def send_terms_as_c(cluster: TlsCluster, target: str) -> None:
     tls = cluster.context("c")
     tls.check_hostname = False
-    chunks = [encode_frame(codec.encode_message(AppendEntries(term, 1, 0, 0, 0, 0, [])), 4096) for term in TERMS]
+    chunks = [encode_frame(msgpack.encode(AppendEntries(term, 1, 0, 0, 0, 0, [])), 4096) for term in TERMS]
     with (
         socket.create_connection(("127.0.0.1", cluster.raft_port[target]), timeout=10) as plain,
         tls.wrap_socket(plain) as connection,
