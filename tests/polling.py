@@ -10,7 +10,9 @@ POLL_EVERY_S = 0.01
 T = TypeVar("T")
 
 
-def eventually(predicate: Callable[[], T], within_s: float, what: str = "the condition") -> T:
+def eventually(
+    predicate: Callable[[], T], within_s: float, what: str = "the condition", *, every_s: float = POLL_EVERY_S
+) -> T:
     """Poll `predicate` and return its first truthy value.
 
     An AssertionError in the predicate counts as a false result. Other exceptions propagate.
@@ -31,7 +33,7 @@ def eventually(predicate: Callable[[], T], within_s: float, what: str = "the con
             last = seen
         if time.monotonic() >= deadline:
             raise _timeout_error(what, within_s, last)
-        time.sleep(POLL_EVERY_S)
+        time.sleep(every_s)
 
 
 async def eventually_async(predicate: Callable[[], Awaitable[T]], within_s: float, what: str = "the condition") -> T:

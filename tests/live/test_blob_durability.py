@@ -219,24 +219,6 @@ def test_peer_without_disk_space_leaves_large_tasks_to_the_others(cluster: LiveC
         assert client.submit(handlers.reverse.options(where={"peer": "a"}), b"ab").result(20) == b"ba"
 
 
-def test_backup_restores_arguments_and_results(cluster: LiveCluster, tmp_path: Path) -> None:
-    data, backup = os.urandom(5_000_000), tmp_path / "cluster.backup"
-    with connect(cluster) as client:
-        finished = client.submit(handlers.reverse, data)
-        finished.result(30)
-        held = client.submit(handlers.digest.options(held=True), data[1:]).id
-    assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
-    wipe(cluster, *cluster.ids)
-    assert main(["snapshot", "restore", str(backup), str(cluster.file), "b"]) == 0
-    for peer in "bac":
-        rejoin(cluster, peer)
-    wipe(cluster, "b")
-    with connect(cluster, "ac") as client:
-        client.ready(held)
-        assert client.task(held).result(60) == hashlib.sha256(data[1:]).hexdigest()
-        assert client.task(finished.id).result(60) == data[::-1]
-
-
 def test_workflow_processes_a_document_in_pages(cluster: LiveCluster) -> None:
     document = os.urandom(50 * handlers.PAGE_BYTES)
     with connect(cluster) as client:

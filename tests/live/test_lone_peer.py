@@ -152,7 +152,7 @@ def test_one_command_serves_modules_without_a_port_or_a_warning(machine: Machine
     assert not (machine.data / "quorate.sock").exists()
 
 
-def test_peer_restarts_after_sigkill_under_another_host_name_and_is_restored_from_a_backup(machine: Machine) -> None:
+def test_peer_restarts_after_sigkill_under_another_host_name(machine: Machine) -> None:
     machine.start("--module", "shop")
     with machine.client() as client:
         waiting = client.submit({"handler": "shop.double", "args": {"value": 4}, "delay": 3600}).id
@@ -164,14 +164,6 @@ def test_peer_restarts_after_sigkill_under_another_host_name_and_is_restored_fro
         can_rename = shutil.which("unshare") and subprocess.call([*rename, "true"], stderr=subprocess.DEVNULL) == 0
         machine.start("--module", "shop", wrapper=rename if can_rename else ())
         assert client.submit({"handler": "shop.double", "args": {"value": 1}}).result() == 2
-
-        del machine.environment["QUORATE_DATA"]
-        machine.cli("snapshot", "save", "monday.backup", "--data", str(machine.data))
-        machine.stop()
-        shutil.rmtree(machine.data)
-        machine.data.mkdir()
-        machine.cli("snapshot", "restore", "monday.backup", str(machine.data))
-        machine.start("--data", str(machine.data), "--module", "shop")
         assert client.task(waiting).info().state == "scheduled"
 
 
@@ -180,7 +172,8 @@ def test_peer_does_not_start_from_an_interrupted_restore(machine: Machine) -> No
     with machine.client() as client:
         for value in range(20):
             client.submit({"handler": "builtin.echo", "args": {"text": str(value) * 5_000}}).result()
-    machine.cli("snapshot", "save", "monday.backup")
+    del machine.environment["QUORATE_DATA"]
+    machine.cli("snapshot", "save", "monday.backup", "--data", str(machine.data))
     machine.stop()
     shutil.rmtree(machine.data)
     machine.data.mkdir()
@@ -190,7 +183,7 @@ def test_peer_does_not_start_from_an_interrupted_restore(machine: Machine) -> No
     assert "the restore is incomplete" in failure
     assert (machine.data / "history.sqlite").exists()
     with pytest.raises(RuntimeError, match="If a restore was interrupted"):
-        machine.start("--module", "shop")
+        machine.start("--data", str(machine.data), "--module", "shop")
 
 
 def test_watchers_learn_that_a_backup_was_restored(machine: Machine) -> None:

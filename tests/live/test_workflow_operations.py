@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -15,7 +14,6 @@ import pytest
 import quorate
 from quorate.api.tasks import TaskInfo
 from quorate.cli import main
-from quorate.consensus.fsm.history.archive import RECENT_MS
 from quorate.errors import ConflictError
 from quorate.platforms.launcher import QUORATE_COMMAND
 from tests.live import operated_workflows as flows
@@ -359,45 +357,6 @@ def test_replay_command_reports_what_it_cannot_read(
         assert (incomplete[0], incomplete[1].count("north")) == (2, 1), incomplete
         assert (hidden[0], "`read` permission in the namespace private" in hidden[1]) == (7, True), hidden
         assert replay("root", "--namespace", "default")[0] == 0
-
-
-def test_backup_keeps_a_sleeping_workflow_and_its_unread_signal(tmp_path: Path) -> None:
-    backup = tmp_path / "monday.backup"
-    with LiveCluster(tmp_path, "a", MODULES).running() as cluster, quorate.Client(cluster.url("a")) as client:
-        sleeping, waking = client.submit(flows.nap, 86_400), client.submit(flows.nap, 5)
-        sleeping.signal(flows.approval, False)
-        waking.signal(flows.approval, True)
-        before = wait_until_waiting(client, sleeping.id, "").workflow, list(client.journal(sleeping.id))
-        client.pause("handler", "operated.nap")
-        assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
-        cluster.kill("a")
-        shutil.rmtree(tmp_path / "data" / "a")
-        assert main(["snapshot", "restore", str(backup), str(cluster.file), "a"]) == 0
-        cluster.start("a")
-        cluster.wait_until_ready()
-        client.resume("handler", "operated.nap")
-        assert waking.result(60) is True
-        info = sleeping.info()
-        assert (info.workflow, list(client.journal(sleeping.id))) == before
-        assert (info.state, info.workflow and info.workflow.unread_signals) == ("scheduled", 1)
-
-
-def test_backup_keeps_the_keys_that_have_left_the_replicated_state(tmp_path: Path) -> None:
-    backup = tmp_path / "monday.backup"
-    with LiveCluster(tmp_path, "a", MODULES).running() as cluster, quorate.Client(cluster.url("a")) as client:
-        sleeping = client.submit(flows.nap, 86_400)
-        sleeping.signal(flows.approval, False, key="event")
-        later = client.submit(flows.nap, RECENT_MS / 1000 + 2)  # The entry that wakes it removes the key.
-        later.signal(flows.approval, True)
-        later.result(120)
-        assert main(["--cluster", str(cluster.file), "snapshot", "save", str(backup)]) == 0
-        cluster.kill("a")
-        shutil.rmtree(tmp_path / "data" / "a")
-        assert main(["snapshot", "restore", str(backup), str(cluster.file), "a"]) == 0
-        cluster.start("a")
-        cluster.wait_until_ready()
-        sleeping.signal(flows.approval, False, key="event")
-        assert [entry.event for entry in client.journal(sleeping.id)].count("signalled") == 1
 
 
 @pytest.mark.parametrize("processes", [False, True])

@@ -13,13 +13,18 @@ from tests.live.processes import ROOT, LiveCluster
 from tests.polling import eventually
 
 _SUPERVISE = """#!/bin/sh
-# Restart a peer whenever it exits, until its .stopped file exists.
+# Restart a peer whenever it exits, until its .stopped file exists. A .failed file keeps the code of an error.
 file=cluster.yaml
 [ ! -e "$1/cluster.yaml" ] || file="$1/cluster.yaml"  # A peer that joined has its own file.
+[ ! -e peers.env ] || . ./peers.env
+arguments=$(cat "$1.arguments" 2>/dev/null || echo "$file $1")
 while [ ! -e "$1.stopped" ]; do
-    quorate peer "$file" "$1" >>"$1.log" 2>&1 &
+    $(cat "$1.program" 2>/dev/null || echo quorate) peer $arguments >>"$1.log" 2>&1 &
     echo $! >"$1.pid"
+    [ ! -e "$1.stopped" ] || kill -9 $!  # The service was stopped before it had a .pid file.
     wait $!
+    code=$?
+    [ $code = 0 ] || [ $code = 137 ] || echo $code >"$1.failed"
     rm -f "$1.pid"
 done
 """
@@ -27,11 +32,16 @@ _SYSTEMCTL = """#!/bin/sh
 for unit; do :; done  # The unit is the last argument.
 peer="${unit#quorate@}"
 cd "$QUORATE_MACHINES" || exit 1
-stop() { pid=$(cat "$peer.pid" 2>/dev/null) && kill "$pid" && while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done; }
+stop() {
+    pid=$(cat "$peer.pid" 2>/dev/null) || return 0
+    kill "-$1" "$pid"
+    while [ "$(cat "$peer.pid" 2>/dev/null)" = "$pid" ]; do sleep 0.1; done
+}
 case "$1" in
-    restart) stop ;;
-    kill) kill -9 "$(cat "$peer.pid")" ;;
-    stop) touch "$peer.stopped"; stop ;;
+    restart) stop TERM ;;
+    kill) stop KILL ;;
+    stop) touch "$peer.stopped"; stop TERM ;;
+    crash) touch "$peer.stopped"; stop KILL ;;
     start) rm -f "$peer.stopped"; setsid supervise "$peer" >/dev/null 2>&1 </dev/null & ;;
 esac
 """
@@ -51,18 +61,23 @@ class SupervisedCluster(LiveCluster):
         self._bin = directory / "bin"
         self._bin.mkdir()
         for shim, text in _SHIMS.items():
-            path = self._bin / shim
-            path.write_text(text)
-            path.chmod(0o755)
+            self.write_shim(shim, text)
+
+    def write_shim(self, name: str, text: str) -> None:
+        """Create or replace a command. A shell that is running the old script keeps its own file."""
+        draft = self._bin / "draft"
+        draft.write_text(text)
+        draft.chmod(0o755)
+        draft.replace(self._bin / name)
 
     def environment(self, more: Mapping[str, str]) -> dict[str, str]:
         path = f"{self._bin}:{ROOT / '.venv' / 'bin'}:{os.environ['PATH']}"
         return {**super().environment(more), "PATH": path, "QUORATE_MACHINES": str(self.directory)}
 
     def systemctl(self, verb: str, *peers: str) -> None:
-        for peer in peers:
-            command = [str(self._bin / "systemctl"), verb, f"quorate@{peer}"]
-            subprocess.run(command, env=self.environment({}), check=False, timeout=60)
+        """Apply a verb to the peers at the same time. The additional verb `crash` kills a peer for good."""
+        commands = [f"systemctl {verb} quorate@{peer} &" for peer in peers]
+        subprocess.run(["sh", "-c", " ".join([*commands, "wait"])], env=self.environment({}), check=True, timeout=120)
 
     def boot(self) -> None:
         """Start all peers and wait until they are ready."""

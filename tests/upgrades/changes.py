@@ -113,15 +113,19 @@ def correct_rule_at_every_level() -> list[Patch]:
     return [Patch(patch.path, patch.anchor, patch.replacement.replace(condition, "")) for patch in correct_rule()]
 
 
+def declare_two_feature_levels() -> list[Patch]:
+    """Add an empty level after that of `declare_feature_level`."""
+    level = f"LEVELS |= {{{NEXT_LEVEL + 1}: FeatureLevel()}}\n"
+    return [*declare_feature_level(), _insert_before("consensus/protocol/levels.py", "OLDEST, NEWEST = ", level)]
+
+
 def skip_a_release() -> list[Patch]:
     """Add the feature levels and history formats of two releases. The old release cannot use the second format."""
-    level = f"LEVELS |= {{{NEXT_LEVEL + 1}: FeatureLevel()}}\n"
     migrations = "".join(
         f"MIGRATIONS[current_format() + 1] = Migration(({statement!r},), oldest_format=current_format())\n"
         for statement in ("ALTER TABLE ended ADD COLUMN note TEXT", "CREATE INDEX ended_by_note ON ended (note)")
     )
     return [
-        *declare_feature_level(),
-        _insert_before("consensus/protocol/levels.py", "OLDEST, NEWEST = ", level),
+        *declare_two_feature_levels(),
         _insert_before("node/history/database.py", "class HistoryError(", migrations),
     ]
