@@ -71,7 +71,7 @@ def waiting_tasks(site: Installation, name: str) -> Stages:
     yield
     assert [read_info(site, task).state for task in (held.id, blocked, scheduled)] == ["held", "blocked", "scheduled"]
     site.client.ready(held.id)
-    assert site.client.cancel(scheduled)
+    site.client.cancel(scheduled)
     assert read_result(site, blocked, tasks.pack) == tasks.Item("tea", timedelta(seconds=4))
     yield
     assert isinstance(read_error(site, scheduled), quorate.TaskCancelledError)
@@ -280,20 +280,25 @@ def journal_replay(site: Installation, name: str) -> Stages:
 
 
 def schedules(site: Installation, name: str) -> Stages:
+    def trigger() -> str:
+        handle = site.client.schedules.trigger(name, key=name)
+        assert handle is not None
+        return handle.id
+
     site.client.schedules.set(name, "0 0 1 1 *", tasks.book.request(name, "report"))
-    triggered = site.client.schedules.trigger(name, key=name).id
+    triggered = trigger()
     read_result(site, triggered)
     sender = site.principal
     yield
     ticks = site.client.count(handler=tasks.tick.name, state="succeeded")
-    assert site.principal != sender or site.client.schedules.trigger(name, key=name).id == triggered
+    assert site.principal != sender or trigger() == triggered
     site.client.schedules.set(name, "every 1s", tasks.book.request(name, "poll"))
     wait_for(lambda: "poll" in site.list_effects(name), "the changed schedule fires")
     site.client.schedules.delete(name)
     wait_for(lambda: site.client.count(handler=tasks.tick.name, state="succeeded") > ticks, "the declared one fires")
     yield
     assert name not in [schedule.name for schedule in site.client.schedules.list()]
-    occurrences = [task.occurrence for task in site.client.tasks(handler=tasks.tick.name, limit=50)]
+    occurrences = [task.occurrence for task in site.client.tasks(handler=tasks.tick.name)]
     assert len(set(occurrences)) == len(occurrences)
 
 
