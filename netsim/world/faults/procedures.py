@@ -46,7 +46,7 @@ def _restore_if_current(fault: ActiveFault, backup: ObservedBackup | None) -> No
         return
 
     def restore_on(peer: PeerId) -> None:
-        world.wipe(peer)
+        _replace_disk(world, peer)
         restore_host(world, peer, backup.data)
 
     _found_cluster(fault, restore_on)
@@ -69,6 +69,12 @@ def recover(fault: ActiveFault) -> None:
         recover_host(world, peer)
 
     _found_cluster(fault, recover_on)
+
+
+def _replace_disk(world: SimCluster, peer: PeerId) -> None:
+    world.wipe(peer)
+    # A wipe resets the delay, but the new cluster's purged rows should await their deletion for just as long.
+    world.hosts[peer].history.flush_s = world.conditions.history_flush_s
 
 
 def _has_plausible_clock(fault: ActiveFault) -> bool:
@@ -100,7 +106,7 @@ def _found_cluster(fault: ActiveFault, prepare: Callable[[PeerId], None]) -> Non
         host.startup_error = None
         world.keep_down(host.id)
         if host.id != founder:
-            world.wipe(host.id)
+            _replace_disk(world, host.id)
             world.after(fault.rng.random() * fault.amount_or(1.0), world.allow_restart, host.id)
     prepare(founder)
     world.allow_restart(founder)
@@ -112,7 +118,7 @@ def replace_peer(fault: ActiveFault) -> None:
     if fault.hosts and (host := fault.hosts[0]).peer is not None and world.may_lose_disk(host.id):
         old_disk = host.peer.raft.disk_id
         fault.keep_down(host.id)
-        world.wipe(host.id)
+        _replace_disk(world, host.id)
         _change_members(fault, host.id, old_disk)
 
 

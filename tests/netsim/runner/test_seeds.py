@@ -42,7 +42,8 @@ ESSENTIAL = {
 """The simulation profiles that run the most seeds, because each targets a distinct failure mode."""
 FAST = {"kill-anywhere", "raft", "workflows"}
 """The profiles whose first seed runs in `make test`."""
-SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)} | {"raft": 100, "workflows": 50}
+SEEDS = {profile: 20 if profile in ESSENTIAL else 5 for profile in sorted(PROFILES)}
+SEEDS |= {"raft": 100, "workflows": 50, "procedures": 8}
 MUTANT_SEEDS = {known for mutant in MUTANTS.values() if not mutant.scenarios for known in mutant.seeds}
 """The profiles and seeds that detect the mutants for which no scripted scenario exists."""
 SOAK_SEEDS = {("mixed-workflows", 445928705), ("mixed-workflows", 490486615), ("crossed", 81500007)}
