@@ -121,7 +121,7 @@ class HistoriesEqual(TaskEventChecker):
                             "the task was purged"
                         )
                     continue
-                if row is None and not floor.retains(self.world.history_rows[seq]):
+                if row is None and (written := self.world.history_rows.get(seq)) and not floor.retains(written):
                     continue  # A history may delete an expired row, and a backup omits it.
                 if row is None:
                     raise self.violation(f"peer {host.id} is missing row {seq} of the task history")
