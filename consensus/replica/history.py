@@ -241,7 +241,9 @@ class HistoryBackfill:
         if not others:
             return
         leader = self._replica.raft.leader
-        self._last_source = leader if leader in others else others[0]
+        # After a restore, the leader can be a new peer that lacks the history too. Asking it first for every page would
+        # cost `REQUEST_RETRY_S` each time, and two such peers would keep this one from ever asking a third.
+        self._last_source = min(others, key=lambda peer: (self._incomplete_peers.get(peer, -inf), peer != leader))
         self._hit("backfill.request")
         self._replica.send(self._last_source, HistoryRequest(self._complete_to, self._target))
 

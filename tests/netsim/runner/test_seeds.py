@@ -48,6 +48,7 @@ MUTANT_SEEDS = {known for mutant in MUTANTS.values() if not mutant.scenarios for
 """The profiles and seeds that detect the mutants for which no scripted scenario exists."""
 SOAK_SEEDS = {("mixed-workflows", 445928705), ("mixed-workflows", 490486615), ("crossed", 81500007)}
 """Seeds on which a checker has rejected correct behaviour during a soak."""
+SOAK_SEEDS.add(("expiring-backups", 7000))  # Two new peers copy the history while one of them leads.
 ALL_SEEDS = sorted({(profile, seed) for profile in SEEDS for seed in range(SEEDS[profile])} | MUTANT_SEEDS | SOAK_SEEDS)
 
 
