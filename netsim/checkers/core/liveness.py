@@ -4,6 +4,7 @@ The runner advances the simulation until every liveness condition holds, for at 
 the final checks.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 
 from quorate.consensus.protocol.events import TaskEvent
@@ -134,6 +135,13 @@ class HistoriesEqual(TaskEventChecker):
                 if isinstance(row, Task) and row.key:
                     self._check_key(keys.get((row.namespace, row.key), row), row, machine.limits.history_ms)
                     keys[row.namespace, row.key] = row
+            self._check_one_row_per_task([row for row in rows.values() if floor.retains(row)])
+
+    def _check_one_row_per_task(self, rows: list[HistoryRow]) -> None:
+        """SQLite keeps only the newer of two such rows, so every backup would lack the older one."""
+        for task, count in Counter(row.id for row in rows if isinstance(row, Task)).most_common(1):
+            if count > 1:
+                raise self.violation(f"the task history retains {count} rows of task {task}")
 
     def _check_key(self, earlier: Task, row: Task, retention_ms: int) -> None:
         expired = self._expired_at_submission.get(row.id, {})
