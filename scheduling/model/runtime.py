@@ -268,19 +268,6 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
         """Record why a retry of the workflow cannot continue from its journal."""
         self.retry_outlook = replace(self.retry_outlook, obstacle=obstacle)
 
-    def clear_failure(self) -> None:
-        """Forget how the task has failed, so that it can run again. Its past recovery decisions stay."""
-        self.failure_handler = NO_FAILURE_HANDLER_RUN
-        self.summary = NO_SUMMARY
-        if self.limits.expires_at_ms:
-            self.limits = self.limits.without_expiry()
-        self.throttle = None
-        self.key_turn = 0
-        self.snoozes = 0
-        self.stalled_age = None
-        self.island_stamp = 0
-        self.is_cancelling = False
-
 
 EMPTY_RUNTIME = TaskRuntime()
 """Stands in for the runtime state of a task that has none. It must not be changed."""

@@ -1,4 +1,4 @@
-"""Checks that the limits count every field of a task record that can be large, and that fields are hidden."""
+"""Checks that the limits count every field of a task record that can be large, and that fields are hidden and reset."""
 
 import enum
 from typing import Any
@@ -12,7 +12,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.scheduling.model.options import Compensation, Constraint, HandlerCall, PartitionOptions, TaskOptions
 from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Retry, Task, live_bytes_of
-from quorate.scheduling.model.task_fields import redact
+from quorate.scheduling.model.task_fields import copy_for_retry, redact
 from tests.node.history.rows import row
 
 FIELDS = [
@@ -36,6 +36,13 @@ SHOWN_TO_CALLERS = {
     *("started_stamp", "ended_stamp", "has_recorded_arguments"),
 }
 SHOWN_TO_SUBMITTERS = {"args", "key", "labels", "trace", "options"}
+KEPT_BY_RETRY = {
+    *SHOWN_TO_CALLERS.difference(("peer", "ended_stamp")),
+    *SHOWN_TO_SUBMITTERS,
+    *("digest", "lineage", "types_digest", "timeline", "event_count", "delay", "own_options", "workflow_role"),
+    *("inherits_priority", "plans", "group_size", "was_retried", "has_journal", "variants", "published", "inherited"),
+    *("is_ignored", "is_needed_for_retry", "successor_seq", "skipped_for"),
+}
 
 
 def make_sample(kind: inspect.Type, length: int) -> Any:
@@ -122,3 +129,10 @@ def test_caller_without_read_permission_sees_only_listed_fields(record: type[msg
         redacted = redact(task_with(record, name, value), is_submitter=is_submitter)
         is_shown = getattr(redacted if record is Task else redacted.runtime, name) == value
         assert is_shown == (name in SHOWN_TO_CALLERS or (is_submitter and name in SHOWN_TO_SUBMITTERS))
+
+
+@pytest.mark.parametrize(("record", "name"), FIELDS)
+def test_retry_keeps_only_listed_fields(record: type[msgspec.Struct], name: str) -> None:
+    value = sample_of(record, name, 3)
+    retried = copy_for_retry(task_with(record, name, value))
+    assert (getattr(retried if record is Task else retried.runtime, name) == value) == (name in KEPT_BY_RETRY)

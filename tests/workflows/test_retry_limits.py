@@ -254,3 +254,54 @@ def test_retry_from_the_start_has_the_queue_of_a_deploy(cluster: Cluster) -> Non
     assert handle.exception() is not None
     deploy_report(cluster, "saga", queue="new")
     assert handle.retry(from_="start").info().queue == "new"
+
+
+@pytest.mark.parametrize("is_workflow", [False, True])
+def test_retry_runs_after_a_deploy_has_removed_the_total_timeout(cluster: Cluster, is_workflow: bool) -> None:
+    def declare(**options: Any) -> Any:
+        async def export() -> str:
+            await asyncio.sleep(100)
+            return "exported"
+
+        decorator: Any = quorate.workflow if is_workflow else quorate.task
+        return decorator("export", **options)(export)
+
+    limited = declare(total_timeout=60)
+    cluster.register(limited)
+    handle = limited.submit()
+    assert handle.exception().type == "TotalTimeout"
+    cluster.deploy(declare())
+    assert handle.retry().result() == "exported"
+
+
+@quorate.task("slow_export")
+def slow_export() -> str:
+    quorate.current().sleep(100)
+    return "exported"
+
+
+def declare_report(**options: Any) -> Any:
+    @quorate.workflow("report")
+    def report() -> str:
+        return slow_export.options(**options).submit().result()
+
+    return report
+
+
+def test_repeated_call_runs_after_a_deploy_has_removed_its_total_timeout(cluster: Cluster) -> None:
+    report = declare_report(total_timeout=60)
+    cluster.register(slow_export, report)
+    handle = report.submit()
+    assert handle.exception().type == "TotalTimeout"
+    cluster.deploy(declare_report())
+    assert handle.retry().result() == "exported"
+
+
+def test_new_deadline_of_a_repeated_call_applies_although_the_first_one_has_escalated(cluster: Cluster) -> None:
+    report = declare_report(total_timeout=60, deadline=timedelta(seconds=10), at_deadline="escalate")
+    cluster.register(slow_export, report)
+    handle = report.submit()
+    assert handle.exception() is not None
+    assert handle.retry().exception() is not None
+    (child,) = cluster.tasks(handler="slow_export")
+    assert [event.kind for event in cluster.diagnostics.timeline(child.id)].count("escalated") == 2

@@ -17,7 +17,9 @@ from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import NewTask, State, Task
+from quorate.scheduling.model.task_fields import copy_runtime_for_retry
 
 
 def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
@@ -89,17 +91,31 @@ def _staged_in(offline_result: OfflineResult) -> list[effects.Operation]:
     return [op for op in offline_result.ops if isinstance(op, effects.Operation)]
 
 
-def revive(store: Store, task: Task) -> None:
+def revive(store: Store, ended: Task) -> Task:
     """Move an ended task back to the unfinished tasks, so that a minority partition's result can replace its own.
 
-    The task is left held and fully indexed. In the same log entry, the caller must pass it to `adopt`, which records
-    the partition's attempt.
+    Return its new record, which is held and fully indexed. In the same log entry, the caller must pass it to `adopt`,
+    which records the partition's attempt.
     """
-    revive_task(store, task)
+    task = revive_task(store, ended)
+    if ended.runtime is not None:
+        task.runtime = _copy_runtime(ended.runtime)
     task.state = State.HELD  # Keep the task out of the ready queue.
     store.tasks.put(task)
     store.attach(task)
     store.enter(task)
+    return task
+
+
+def _copy_runtime(old: TaskRuntime) -> TaskRuntime:
+    """Return the runtime state of a task whose failure or other outcome an offline attempt replaces.
+
+    That attempt is not a manual retry, so the time limits run on, and a workflow has still received the failure.
+    """
+    runtime = copy_runtime_for_retry(old)
+    runtime.limits = old.limits.without_expiry()
+    runtime.failed_while_awaited = old.failed_while_awaited
+    return runtime
 
 
 def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
@@ -111,7 +127,9 @@ def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
     if task.is_in_failure_handler:
         # The uploaded attempt has run the task's own handler, which may have another throttle.
         store.throttle_index.adjust(task, -1)
-        runtime_of(task).clear_failure()
+        old = runtime_of(task)
+        task.runtime = _copy_runtime(old)
+        task.runtime.held_throttle = old.held_throttle  # The task has not ended, so it is still indexed as a holder.
         store.throttle_index.adjust(task, 1)
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.

@@ -260,7 +260,7 @@ def _replace_result(store: Store, conflict: ConflictRecord, offline_result: Offl
         conflicts.settle(store, conflict, "cluster", coded("conflict.kept").because(rejection.outcome.message))
         return
     if task.state in TERMINAL_STATES:
-        adoption.revive(store, task)
+        task = adoption.revive(store, task)
     adoption.adopt(store, task, offline_result)
     conflicts.settle(store, conflict, outcome)
 

@@ -5,7 +5,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from quorate.scheduling.model.journal import Ended, Hold, JournalEntry
-from quorate.scheduling.model.published import Moment
+from quorate.scheduling.model.published import BEFORE_START, Moment
 from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import Count, FencingToken, TaskError, TaskId
 
@@ -20,7 +20,10 @@ _decode_entries = msgspec.msgpack.Decoder(list[JournalEntry]).decode
 
 
 class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The state of a workflow that must be known without reading its journal."""
+    """The state of a workflow that must be known without reading its journal.
+
+    Invariant: a retry and a restart keep only the fields that their copies name, so a new field is reset by default.
+    """
 
     task: TaskId
     depth: Count = 1
@@ -109,6 +112,53 @@ class WorkflowRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_f
     def unread_signals(self) -> int:
         """The number of signals in the journal and the backlog that the workflow has neither read nor passed on."""
         return max(0, self.signals - self.signals_passed_on - sum(self.signals_read.values())) + self.backlog_signals
+
+    def copy_for_retry(self) -> "WorkflowRecord":
+        """Return the open record with which an ended workflow continues from its journal."""
+        record = self._copy_journal()
+        # What the replay needs to see the same values again.
+        record.version = self.version
+        record.failed_dependencies = self.failed_dependencies
+        record.seen = self.seen
+        record.signals_read = self.signals_read
+        record.published_moments = self.published_moments
+        return record
+
+    def copy_for_restart(self) -> "WorkflowRecord":
+        """Return the record of the next run of a workflow that restarts, once its new journal has been begun."""
+        record = self._copy_journal()
+        record.restarts += 1
+        record.has_started = self.has_started
+        record.earlier_children = self.all_children
+        record.cancellation = self.cancellation
+        record.cancellation_error = self.cancellation_error
+        # The published values stay visible, and count as set before the start of the new journal.
+        if self.published_moments:
+            record.published_moments = dict.fromkeys(self.published_moments, BEFORE_START)
+        return record
+
+    def _copy_journal(self) -> "WorkflowRecord":
+        """Return a record with only the fields that describe the workflow, its stored entries and its signals."""
+        return WorkflowRecord(
+            task=self.task,
+            depth=self.depth,
+            restarts=self.restarts,
+            progress=self.progress,
+            length=self.length,
+            size_bytes=self.size_bytes,
+            chunks=self.chunks,
+            observations=self.observations,
+            observation_bytes=self.observation_bytes,
+            signals=self.signals,
+            signal_bytes=self.signal_bytes,
+            signals_passed_on=self.signals_passed_on,
+            undeclared_signals=self.undeclared_signals,
+            inherited_until=self.inherited_until,
+            inherited_fate=self.inherited_fate,
+            backlog=self.backlog,
+            backlog_signals=self.backlog_signals,
+            backlog_bytes=self.backlog_bytes,
+        )
 
 
 class NextRun(NamedTuple):

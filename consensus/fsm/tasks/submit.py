@@ -68,6 +68,7 @@ from quorate.scheduling.model.task import (
     live_bytes_of,
     unique_key_of,
 )
+from quorate.scheduling.model.task_fields import copy_for_retry
 from quorate.scheduling.model.types import MAX_MS
 from quorate.scheduling.policy.graph import find_cycle
 
@@ -440,9 +441,8 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
     for duplicate in plan.duplicates:
         record_duplicate(store, duplicate, plan.aliases[duplicate.id])
     # The calls that a retried workflow makes again keep their IDs, so their old outcomes must go first.
-    repeated = {call: old for call, old in (plan.repeated or {}).items() if call in plan.new}
-    for ended in repeated.values():
-        revive_task(store, ended, plan.choice)
+    ended = plan.repeated or {}
+    repeated = {call: revive_task(store, old, plan.choice) for call, old in ended.items() if call in plan.new}
 
     first_seq = store.now.seq + 1
     with_failed_dependency: list[tuple[Task, Tombstone]] = []
@@ -690,7 +690,7 @@ def _begin(store: Store, task: Task, kind: str, *, is_held: bool = False) -> Tom
     return failed_dependency
 
 
-def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
+def retry_task(store: Store, plan: SubmissionPlan, ended: Task) -> None:
     """Make an ended task unfinished again under its ID, and charge the retry to its namespace's rate limit.
 
     `plan` is the validated request. `plan.found` has the ended dependencies that have left the replicated state, and
@@ -699,7 +699,7 @@ def retry_task(store: Store, plan: SubmissionPlan, task: Task) -> None:
     namespaces.consume_tokens(store, plan.new.values())
     for finished in plan.found.values():
         restore_tombstone(store, finished)
-    revive_task(store, task, plan.choice)
+    task = revive_task(store, ended, plan.choice)
     runtime_of(task).was_retried = True
     task.queue = queue_for_retry(store, task)
     task.retry = policy_for_retry(store, task)
@@ -759,12 +759,12 @@ def is_plausible(store: Store, task: Task) -> bool:
     return has_issued_numbers and not is_seq_in_use and task.event_count < MAX_EVENT_COUNT
 
 
-def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> None:
-    """Clear an ended task's outcome so that it can run again, and delete the stored records of that outcome.
+def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> Task:
+    """Return the record with which an ended task runs again, and delete the stored records of its outcome.
 
     If the task is a workflow, the operator's `choice` says whether it continues or starts again.
 
-    The task is in no table afterwards. The caller must give it a state and add it to the unfinished tasks.
+    The new record is in no table. The caller must give it a state and add it to the unfinished tasks.
     """
     if task.id in store.history.tombstones.records:
         retract_notifications(store, store.history.tombstones.drop(task.id))
@@ -772,21 +772,7 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> No
     rewind.reopen(store, task, choice)
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
     delete_rows(store, footprint_of(task))
-    task.failures = 0
-    task.peer_failures = 0
-    task.pending_dependencies = 0
-    if task.runtime is not None:
-        task.runtime.clear_failure()
-    task.peer = ""
-    task.incarnation = 0
-    task.result = None
-    task.error = None
-    task.ended_stamp = 0
-    task.end_seq = 0
-    task.due_ms = 0
-    task.history_bytes = 0
-    task.due_by_age = False
-    task.is_failure = False
+    return copy_for_retry(task)
 
 
 def is_replaceable(task: Task | NewTask) -> bool:

@@ -15,7 +15,7 @@ from quorate.consensus.fsm.workflows import journals, signals, unread_signals
 from quorate.scheduling.model.journal import Called, JournalEntry, Raised, Retried, find_failure
 from quorate.scheduling.model.published import BEFORE_START
 from quorate.scheduling.model.retries import Obstacle, RetryFrom, RetryPoint, select_names
-from quorate.scheduling.model.runtime import NO_OUTLOOK, TaskRuntime
+from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Task
 
 
@@ -72,35 +72,21 @@ def reopen(store: Store, task: Task, choice: RetryFrom | None) -> None:
     if runtime is None:
         return
     starts_again = runtime.has_journal and (choice == "start" or find_obstacle(store, task))
-    runtime.retry_outlook = NO_OUTLOOK  # The preview of what a retry would do applies only to an ended workflow.
-    # The retry waits for its throttle and its place in the queue like a new workflow.
-    runtime.held_throttle = None
-    runtime.position = replace(runtime.position, start_rank=0)
-
-    record = store.workflows.journals.records.get(task.id)
-    if record is not None:
-        with store.workflows.journals.edit(record):
-            record.is_closed = False
-        record.timed_out = False
-        record.has_started = False
+    closed = store.workflows.journals.records.get(task.id)
+    was_cancelled = closed is not None and closed.cancellation is not None
+    record = None
+    if closed is not None:
+        record = closed.copy_for_retry()
         record.has_choice = choice is not None  # The choice also applies to the child workflows.
+        store.workflows.journals.put(record)
         if runtime.summary.dropped_signals:
             signals.deliver_passed(store, unread_signals.withdraw_dropped(store, task, record))
     if starts_again:
         _start_again(store, task, record)
-    elif record is not None:
-        _continue_from_failure(store, record)
-
-
-def _continue_from_failure(store: Store, record: WorkflowRecord) -> None:
-    """Tell the runtime to rewind the journal, and forget the error or the cancellation that has ended the workflow."""
     # The `Retried` entry makes a replay rewind, ignore the old cancellation and skip the withdrawn signals. It can be
     # omitted only if the run has not started (it has no `version`) and has neither signals nor a cancellation.
-    if record.version or record.signals or record.cancellation is not None:
+    elif record is not None and (record.version or record.signals or was_cancelled):
         journals.append(store, record, Retried())
-    record.raised_type = None
-    record.cancellation = None
-    record.cancellation_error = None
 
 
 def _start_again(store: Store, task: Task, old: WorkflowRecord | None) -> None:

@@ -41,7 +41,7 @@ from quorate.scheduling.model.journal import (
     WorkflowStatus,
 )
 from quorate.scheduling.model.lifecycle import DIVERGED, RETRIED_HOLDS, is_held
-from quorate.scheduling.model.published import BEFORE_START, MAX_PUBLISHED_NAMES, Publication, VersionedValue
+from quorate.scheduling.model.published import MAX_PUBLISHED_NAMES, Publication, VersionedValue
 from quorate.scheduling.model.rollout import FIRST_VERSION, oldest_version
 from quorate.scheduling.model.task import State, Task, TaskError
 from quorate.scheduling.model.types import MAX_MS
@@ -378,16 +378,8 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     # restarts after one, the other two must reach the new journal.
     record.signals_read = outcome.status.signals_read
     unread_signals.begin_new_journal(store, record)
-    record.restarts += 1
-    # The published values stay visible, and count as set before the start of the new journal.
-    if record.published_moments:
-        record.published_moments = dict.fromkeys(record.published_moments, BEFORE_START)
-    record.earlier_children = record.all_children
-    record.children = []
-    record.raised_type = None
-    record.seen = 0
-    record.signals_read = {}
-    record.awaited = ()
+    # The copy has no `version`, so the next attempt pins the current one again.
+    store.workflows.journals.put(record.copy_for_restart())
     transitions.stop(store, task)
     store.replace_arguments(task, outcome.args)
     task.has_recorded_arguments = True

@@ -180,7 +180,6 @@ def begin_new_journal(store: Store, record: WorkflowRecord) -> None:
         else:
             kept_entries.append(found.entries[position])
     journals.replace_entries(store, record, kept_entries)
-    record.version = ""  # The next attempt pins the current version again.
     backlogs.load_page(store, record)
 
 

@@ -1,7 +1,6 @@
 """Deliberate bugs in the journals of workflows, in their replay and in the runtime that drives it."""
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -204,41 +203,36 @@ def find_only_finished_workflows(patch: Patcher) -> None:
     )
 
 
-def _restart_after(patch: Patcher, change: Callable[[WorkflowRecord], Callable[[], object]]) -> None:
-    """Call `change` before each restart, and the function that it returns after the restart."""
+def _restart_with_field(patch: Patcher, name: str, value_of: Callable[[WorkflowRecord], object]) -> None:
+    """Set a field after each restart, to the value that `value_of` returns for the record before the restart."""
     restart = runs.restart
 
     def mutated(store: Store, task: Task, outcome: Restart) -> None:
-        finish = change(runs.start(store, task))
+        value = value_of(runs.start(store, task))
         restart(store, task, outcome)
-        finish()
+        setattr(store.workflows.journals.records[task.id], name, value)
 
     patch.setattr(runs, "restart", mutated)
 
 
 def drop_cancellation_on_restart(patch: Patcher) -> None:
     """Begin the new journal without the cancellation that has arrived just before the restart."""
-
-    def hide_cancellation(record: WorkflowRecord) -> Callable[[], None]:
-        cancellation, record.cancellation = record.cancellation, None
-        return partial(setattr, record, "cancellation", cancellation)
-
-    _restart_after(patch, hide_cancellation)
+    patch.setattr(unread_signals, "_carry_cancellation", lambda _store, record: (record.length, []))
 
 
 def keep_children_on_restart(patch: Patcher) -> None:
     """Deliver the outcomes of the children from before a restart to the new journal."""
-    _restart_after(patch, lambda record: partial(setattr, record, "children", record.children))
+    _restart_with_field(patch, "children", lambda record: record.children)
 
 
 def forget_children_on_restart(patch: Patcher) -> None:
     """Let the children from before a restart run on when their workflow is cancelled."""
-    _restart_after(patch, lambda record: partial(setattr, record, "earlier_children", []))
+    _restart_with_field(patch, "earlier_children", lambda _record: [])
 
 
 def forget_progress_on_restart(patch: Patcher) -> None:
     """Report no progress for a workflow that has restarted."""
-    _restart_after(patch, lambda record: partial(setattr, record, "progress", None))
+    _restart_with_field(patch, "progress", lambda _record: None)
 
 
 def put_late_signals_before_cancellation(patch: Patcher) -> None:
@@ -290,15 +284,7 @@ def publish_replayed_values(patch: Patcher) -> None:
 
 def keep_published_moments_on_restart(patch: Patcher) -> None:
     """Compare the values of a restarted workflow with the moments of its previous journal."""
-    restart = runs.restart
-
-    def mutated(store: Store, task: Task, outcome: Restart) -> None:
-        record = store.workflows.journals.records[task.id]
-        moments = record.published_moments
-        restart(store, task, outcome)
-        record.published_moments = moments
-
-    patch.setattr(runs, "restart", mutated)
+    _restart_with_field(patch, "published_moments", lambda record: record.published_moments)
 
 
 def _choose_versions(patch: Patcher, choose: Callable[[dict[str, VersionedValue], str, bytes], int]) -> None:
@@ -436,7 +422,7 @@ def keep_cancellation_on_retry(patch: Patcher) -> None:
         cancellation = None if record is None else record.cancellation
         reopen(store, task, choice)
         if record is not None:
-            record.cancellation = cancellation
+            store.workflows.journals.records[task.id].cancellation = cancellation
 
     patch.setattr(rewind, "reopen", mutated)
 
