@@ -39,6 +39,7 @@ from quorate.node.invocation.event_loops import switch_loop
 from quorate.node.workflows.actions import Wait
 from quorate.node.workflows.branches import Branch
 from quorate.node.workflows.children import ChildPayload
+from quorate.node.workflows.cleanups import is_running_cleanup
 from quorate.node.workflows.closures import find_variables
 from quorate.node.workflows.deadlocks import describe_rejected_wait
 from quorate.node.workflows.execution import Execution
@@ -260,12 +261,17 @@ class Body:
         """Whether the application's code is running, and not the driver."""
         self.is_blocking = False
         """Whether the latest wait of the function was in a synchronous call."""
-        self.main: asyncio.Task[Any] | None = None
+        self.main: Branch | None = None
         """The branch that runs the function itself, in an async body."""
         self.has_ended = False
         """Whether the function has ended. A branch that it has left behind then gets `CancelledError` from any call."""
         self.has_seen_cancellation = False
-        """Whether the cancellation has been raised in the function. That happens once, so that it can clean up."""
+        """Whether the cancellation has been raised in the function. That happens once, so that it can clean up.
+
+        In an async body, it is also true while the cancellation waits for a cleanup, because an ending then raises it.
+        """
+        self.is_cancellation_due = False
+        """Whether the cancellation has found a synchronous function in a cleanup block, and must be raised after it."""
         self.coroutines: weakref.WeakSet[Coroutine[Any, Any, Any]] = weakref.WeakSet()
         """The coroutines of calls. An unwinding closes them, so that Python does not warn about a missing `await`."""
         self._last_coroutine: tuple[int, str] | None = None
@@ -510,12 +516,26 @@ class Body:
             self.replay.calls.unwatch(triggers)
 
     def _check_cancellation(self) -> None:
-        """Raise the workflow's cancellation once. In an async body, only the main branch receives it."""
+        """Raise the workflow's cancellation once, and not in a cleanup block. Of an async body, `main` receives it."""
         if not self.replay.cancellation.has_fired or self.has_seen_cancellation:
             return
-        if self.loop is None or asyncio.current_task() is self.main:
+        if self.loop is None:
+            self.is_cancellation_due = is_running_cleanup()
+            if not self.is_cancellation_due:
+                self.has_seen_cancellation = True
+                raise Cancelled
+        elif self.main is not None and self.branch is self.main:
             self.has_seen_cancellation = True
-            raise Cancelled if self.loop is None else asyncio.CancelledError
+            if not self.main.is_in_cleanup_block:
+                raise asyncio.CancelledError
+            self.loop.branches.stop_after_cleanup(self.main)
+
+    def _raise_if_due(self) -> None:
+        """Raise a cancellation that has waited for a cleanup of the running code, if that cleanup is over."""
+        if self.loop is not None:
+            self.loop.branches.raise_if_stop_due()
+        elif self.is_cancellation_due:
+            self._check_cancellation()
 
     def restart(self, arguments: bytes) -> NoReturn:
         """Raise `RestartRequested`, or raise the cancellation instead if one was pending before this journal began.
@@ -686,10 +706,9 @@ class Body:
         `line` is the place in the body's source code that makes the call.
         """
         self.check_active()
-        # An ending does not cancel a branch in the middle of its cleanup. Once the cleanup is over, the branch gets its
-        # `CancelledError` here instead of starting new work. A compensation is still allowed.
-        if self.loop is not None and not compensates:
-            self.loop.branches.raise_if_stop_due()
+        # Code that was cleaning up when it was cancelled must not start new work afterwards, except a compensation.
+        if not compensates and (self.loop is not None or self.is_cancellation_due):
+            self._raise_if_due()
         sagas = SAGAS.get()
         # Most calls are outside a saga, and skip the comprehension, which costs a function call in Python 3.11.
         uncompensated_in = (
@@ -1096,6 +1115,13 @@ class Body:
         `starts` has a function that requests each compensation. The caller must wait for each trigger that is yielded.
         """
         SAGAS.set(tuple([each for each in SAGAS.get() if each is not saga]))
+        if raised is None and self.is_active:
+            try:
+                self._raise_if_due()
+            except (Cancelled, asyncio.CancelledError) as cancellation:
+                # The block was cancelled during a cleanup at its end, and must not count as completed.
+                yield from self.exit_saga(saga, starts, cancellation)
+                raise
         # Neither an unwinding nor a restart is a failure, although both arrive as exceptions.
         if raised is None or not self.is_active or find_restart(raised):
             return

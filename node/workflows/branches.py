@@ -1,14 +1,15 @@
 """The asyncio tasks of a body, and the rule that ends them with the function or with a failed saga.
 
 A *branch* is an asyncio task of the body. An *ending* cancels a set of branches and waits for them. A branch is
-*cleaning up* while it handles a cancellation, for example in a `finally` block. To *stop* a branch is to cancel it for
-an ending. The stop is *due* while the ending waits for such a cleanup. If the function has returned, the stopped
-branches *spare* the child tasks that they await, which run on. DESIGN.md explains the rule.
+*cleaning up* while it handles a cancellation or is in a cleanup block (see `cleanups.py`). To *stop* a branch is to
+cancel it for an ending. The stop is *due* while the ending waits for such a cleanup. If the function has returned, the
+stopped branches *spare* the child tasks that they await, which run on. DESIGN.md explains the rule.
 
 Invariants:
 - An ending acts only when no callback is ready, and before the next event is delivered. It is thus deterministic, and
   the driver never submits a call that an ending is about to cancel.
 - An ending cancels a branch once, and never during its cleanup, unless nothing else can wake the workflow.
+- If the workflow's cancellation reaches a branch in a cleanup block, it becomes a due stop of that branch.
 """
 
 import asyncio
@@ -17,8 +18,9 @@ import traceback
 from collections.abc import Collection, Generator, Iterable
 from dataclasses import dataclass, field
 from types import FrameType
-from typing import Any
+from typing import Any, NoReturn
 
+from quorate.node.workflows.cleanups import is_running_cleanup, is_waiting_in_cleanup
 from quorate.scheduling.workflows.calls import Call, Trigger
 from quorate.scheduling.workflows.origins import Origin
 from quorate.scheduling.workflows.replay import Replay
@@ -35,7 +37,7 @@ class Branch(asyncio.Task[Any]):
     A branch can be cancelled by the application, for example through `task.cancel()` or a timeout, or by an ending. The
     second kind is a *stop*, and has these stages:
 
-    1. The ending sets `is_stop_due`. If the branch is cleaning up after another cancellation, the ending waits.
+    1. The ending sets `is_stop_due`. If the branch is cleaning up, the ending waits.
     2. `stop` sets `is_stopped` and cancels the branch's wait.
     3. The `CancelledError` travels up the branch's stack. If the function has returned, `spare` keeps the child that
        the branch was awaiting from being cancelled.
@@ -90,6 +92,8 @@ class Branch(asyncio.Task[Any]):
         """The branches that this one has tried to cancel since it was stopped. `cancel_spared` continues with them."""
         self._is_cancelled_by_application = False
         """Whether `cancel_spared` has been applied to the stopped branch. From then on, it spares no child."""
+        self._has_met_cancellation = False
+        """Whether another branch has passed the workflow's cancellation on to this one."""
         # This comes last because asyncio adds the new task to a set, and the hash needs `number`.
         super().__init__(*args, **kwargs)
 
@@ -102,7 +106,15 @@ class Branch(asyncio.Task[Any]):
 
     @property
     def is_cleaning_up(self) -> bool:
+        return self.is_handling_cancellation or self.is_in_cleanup_block
+
+    @property
+    def is_handling_cancellation(self) -> bool:
         return self.is_stopped or self.cancelling() > self._handled_cancellations
+
+    @property
+    def is_in_cleanup_block(self) -> bool:
+        return is_running_cleanup() if self is self._branches.current else is_waiting_in_cleanup(self.get_coro())
 
     def update_state(self) -> None:
         """Update the cancellation state of the running branch, which is about to wait or to start something.
@@ -120,7 +132,7 @@ class Branch(asyncio.Task[Any]):
             # on, so its cleanup is over, and a later ending must cancel it again.
             self._handled_cancellations = self.cancelling()
             self._cancel_error = None
-        if not (self.is_cleaning_up or self._is_part_of_cleanup):
+        if self.cleanup and not (self._is_part_of_cleanup or self.is_cleaning_up):
             # No cleanup is in progress, so an ending may cancel the work that an earlier cleanup has started.
             self.cleanup.clear()
 
@@ -141,6 +153,13 @@ class Branch(asyncio.Task[Any]):
         self._is_just_stopped = True
         self._spares_children = spares_children
         super().cancel()
+
+    def raise_stop(self) -> NoReturn:
+        """Stop the running branch by raising the error in it."""
+        self.is_stopped = True
+        # asyncio has not counted this cancellation. `uncancel` would take that of a timeout in the cleanup for it.
+        self._handled_cancellations -= 1
+        raise asyncio.CancelledError
 
     def on_cancelled(self, error: BaseException) -> None:
         """Note the error that has interrupted a wait."""
@@ -200,6 +219,9 @@ class Branch(asyncio.Task[Any]):
         caller = self._branches.stopping or self._branches.current
         if caller is None:  # This is a callback, such as that of a timeout in the branch's cleanup.
             return super().cancel(msg)
+        if self._outlasts_cancellation():
+            self._branches.stop_after_cleanup(self)
+            return False  # asyncio then delays the cancellation of an awaiting branch until this branch has ended.
         if not caller.is_stopped:  # The application itself wants this branch to end.
             self.cancel_spared()
             return super().cancel(msg)
@@ -209,8 +231,21 @@ class Branch(asyncio.Task[Any]):
         if caller._is_cancelled_by_application:
             self.cancel_spared()
         if self in self._branches.guarded:  # The ending stops this branch directly.
-            return False  # asyncio then delays the cancellation of an awaiting branch until this branch has ended.
+            return False
         return super().cancel(msg)
+
+    def _outlasts_cancellation(self) -> bool:
+        """Return whether another branch is passing on the workflow's cancellation, which must wait for a cleanup."""
+        branches = self._branches
+        if not branches.replay.cancellation.has_fired or self.done() or self is branches.current:
+            return False
+        # `await` and `gather` pass it on at once, and `TaskGroup` and `wait_for` while they handle it. Code that
+        # cancels the branch a second time, or cancels one that a cleanup has started, does mean to interrupt it.
+        is_deliberate = self._has_met_cancellation or self._is_part_of_cleanup or not _is_handling_cancellation()
+        if branches.stopping is None and is_deliberate:
+            return False
+        self._has_met_cancellation = True
+        return self.is_stopped or self.is_in_cleanup_block
 
     def add_done_callback(self, fn: Any, /, **options: Any) -> None:
         """Register a callback, and set `group_owner` if it is from a `TaskGroup`, which gives no other notice."""
@@ -224,7 +259,7 @@ class Branch(asyncio.Task[Any]):
         An expired `asyncio.timeout` calls this after the cleanup of its block. If its request is kept, the block raises
         `CancelledError` instead of `TimeoutError`, so the branch ends instead of going on in `except TimeoutError`.
         """
-        if self.is_stop_due:
+        if self.is_stop_due and not self.is_in_cleanup_block:  # A timeout inside such a block must work as usual.
             unhandled_cancellations = self.cancelling() - self._handled_cancellations
             # With 2 or more, another request remains anyway, and a timeout inside its cleanup must work as usual.
             # With 0, the branch has already caught the cancellation and gone on, so no cleanup is ending.
@@ -259,7 +294,7 @@ class Branches:
         self.replay = replay
         self.unfinished: dict[Branch, None] = {}
         self.stopping: Branch | None = None
-        """The branch that an ending is cancelling at this moment."""
+        """The branch that an ending or the workflow's cancellation is cancelling at this moment."""
         self.guarded: set[Branch] = set()
         """The branches that ignore a cancellation from a stopped branch, because an ending stops them directly.
 
@@ -267,6 +302,8 @@ class Branches:
         """
         self._loop = loop
         self._endings: list[_Ending] = []
+        self._outlasting: dict[Branch, None] = {}
+        """The branches that the workflow's cancellation has reached in a cleanup. They have an ending of their own."""
         self._ended_count = 0
         """How many branches have ended, which is the `rank` of the next one to end."""
         self._busy_callbacks = 0
@@ -296,8 +333,26 @@ class Branches:
         """
         branch = self.refresh_running_branch()
         if branch is not None and branch.is_stop_due and not branch.is_cleaning_up:
-            branch.is_stopped = True
-            raise asyncio.CancelledError
+            branch.raise_stop()
+
+    def cancel_function(self, main: Branch) -> bool:
+        """Give the workflow's cancellation to the branch that runs its function. Return False if that has ended."""
+        if main.is_in_cleanup_block:
+            self.stop_after_cleanup(main)
+            return True
+        self.stopping = main
+        is_cancelled = asyncio.Task.cancel(main)
+        self.stopping = None
+        return is_cancelled
+
+    def stop_after_cleanup(self, branch: Branch) -> None:
+        """Stop a branch as soon as its cleanup is over, unless an ending has already stopped it."""
+        if branch.is_stopped:
+            return
+        branch.is_stop_due = True
+        self._outlasting[branch] = None
+        if not any(ending.scope is self._outlasting for ending in self._endings):
+            self._endings.append(_Ending(self._outlasting, calls=(), spares_children=False, owner=None))
 
     def on_done(self, branch: Branch) -> None:
         """Note how and in which order a branch has ended, and wake whatever waits for that."""
@@ -389,9 +444,9 @@ class Branches:
             return
         self.guarded.update(guarded)
         # `unspared` has the targets whose child tasks are cancelled despite `spares_children`: the members of a
-        # `TaskGroup` whose owner is already cleaning up, because that group would cancel them anyway. The list is built
-        # before the stops, because `stop` makes an owner count as cleaning up.
-        unspared = [each for each in targets if each.group_owner is not None and each.group_owner.is_cleaning_up]
+        # `TaskGroup` whose owner is already handling a cancellation, because that group would cancel them anyway. The
+        # list is built before the stops, because `stop` makes an owner count as handling one.
+        unspared = [each for each in targets if each.group_owner and each.group_owner.is_handling_cancellation]
         for branch in targets:
             self.stopping = branch  # This tells `Branch.cancel` in an awaited branch where the cancellation comes from.
             branch.stop(spares_children=spares_children)
@@ -437,7 +492,7 @@ def _is_handling_cancellation() -> bool:
 def _find_cleanup_work(branches: Iterable[Branch]) -> set[Branch | Call]:
     """Return the branches and calls that the current cleanups have started, directly or through other branches."""
     found: set[Branch | Call] = set()
-    stack = [started for branch in branches if branch.is_cleaning_up for started in branch.cleanup]
+    stack = [started for branch in branches if branch.cleanup and branch.is_cleaning_up for started in branch.cleanup]
     while stack:
         started = stack.pop()
         if isinstance(started, Branch) and started not in found:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol import levels
 from quorate.conversion.plain import decode_exact
+from quorate.errors import TaskCancelledError
 from quorate.node.handlers.context import Context, set_current
 from quorate.node.handlers.values import NoRoomError
 from quorate.node.invocation.arguments import encode_result, prepare_arguments, stall
@@ -32,6 +33,8 @@ from quorate.scheduling.model.journal import TEXT_MAX, AcceptCancel, Restart, Su
 from quorate.scheduling.model.outcomes import Cancelled
 from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome, Failed, Returned, Succeeded, TaskError
 from quorate.scheduling.workflows.calls import Trigger, describe_call
+
+_CANCELLATIONS = (Cancelled, asyncio.CancelledError, TaskCancelledError)
 
 
 def create_execution(handler: Handler, context: Context, host: Host, variables: contextvars.Context) -> Execution:
@@ -162,7 +165,7 @@ def _run_loop(body: Body, context: Context, coroutine: Any) -> Generator[Wait, N
     def cancel() -> None:
         """Cancel the main branch, unless it has ended or a blocking call has already raised the cancellation in it."""
         if not body.has_seen_cancellation:
-            body.has_seen_cancellation = main.cancel()  # This is False if the branch has ended.
+            body.has_seen_cancellation = loop.branches.cancel_function(main)
 
     def deliver_event() -> Generator[Wait, None, None]:
         """Deliver the next event. During each wait, the loop gives up its thread, and may continue on another."""
@@ -252,9 +255,13 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
     # `error` is the exception as a `TaskError`. The uncaught error of a child keeps its original type and message.
     error = None if exception is None else pass_on_error(exception)
     _skip_rest(body, "returned" if error is None else f"raised {error.type}: {error.message}")
-    if body.has_seen_cancellation:  # The workflow ends as cancelled, even if its cleanup has returned or failed.
-        leaves = [] if exception is None else flatten_group(exception)
-        if error is not None and not all(isinstance(leaf, Cancelled | asyncio.CancelledError) for leaf in leaves):
+    leaves = [] if exception is None else flatten_group(exception)
+    is_cancellation = bool(leaves) and all(isinstance(leaf, _CANCELLATIONS) for leaf in leaves)
+    # The function may end with the cancellation of one of its calls just before it would have seen its own.
+    has_preempted = is_cancellation and body.replay.has_cancellation_from(position=0)
+    # The workflow ends as cancelled, even if its cleanup has returned or failed.
+    if body.has_seen_cancellation or body.is_cancellation_due or has_preempted:
+        if error is not None and not is_cancellation:
             log_failure(context, error, exception)  # The cleanup has raised an error other than the cancellation.
         return (yield from _accept_cancellation(body))
     if exception is not None and (restart := find_restart(exception)):

@@ -24,7 +24,8 @@ class Interrupted(BaseException):
 class Cancelled(BaseException):
     """Raised once in a synchronous workflow that was asked to cancel, at the place where it waits.
 
-    Cleanup in `except` and `finally` blocks can call tasks. The workflow then ends as `cancelled`.
+    Cleanup in `except` and `finally` blocks can call tasks. The workflow then ends as `cancelled`. If it is already in
+    a `finally` block or the exit of a `with` block, the exception is raised only after that block.
     """
 
 

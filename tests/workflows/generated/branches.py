@@ -1,7 +1,7 @@
 """The oracle's model of the guide's section "Unfinished branches"."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Protocol
 
 
@@ -14,7 +14,10 @@ class Work(Protocol):
 
 
 class Branch(asyncio.Task[Any]):
-    """An asyncio task of a workflow. It is cleaning up while it has a cancellation that no timeout has withdrawn."""
+    """An asyncio task of a workflow. It cleans up in `finally`, and after a cancellation that no timeout withdraws."""
+
+    is_stopping = False
+    """Whether asyncio is passing on a cancellation that the application has not requested."""
 
     def __init__(self, number: int, *arguments: Any, **options: Any) -> None:
         self._number = number
@@ -27,25 +30,50 @@ class Branch(asyncio.Task[Any]):
         self.spares_children = False
         self.has_survived = False
         """Whether it has caught an error during a cancellation or lost it, so that it may not be cleaning up."""
+        self.finally_depth = 0
+        self.is_stopped = False
+        self.has_raised_stop = False
+        self.intercept: Callable[[Branch], bool] = lambda _branch: False
+        """Returns True if a cancellation is that of the workflow, and has to wait for the cleanup."""
+        self.has_met_cancellation = False
         super().__init__(*arguments, **options)
 
     def __hash__(self) -> int:
         return self._number
 
+    @property
+    def is_cleaning_up(self) -> bool:
+        return bool(self.cancelling() or self.finally_depth or self.has_raised_stop)
+
+    def forget_cleanup(self) -> None:
+        if not (self.is_cleaning_up or self.is_part_of_cleanup):
+            self.started.clear()
+
     def adopt(self, work: Work) -> None:
-        if self.cancelling() or self.is_part_of_cleanup:
+        self.forget_cleanup()
+        if self.is_cleaning_up or self.is_part_of_cleanup:
             self.started.append(work)
             if isinstance(work, Branch):
                 work.is_part_of_cleanup = True
+        elif isinstance(work, Branch):
+            work.is_ending = self.is_ending
 
-    def stop(self) -> None:
-        super().cancel()
+    def raise_if_due(self) -> None:
+        if self.is_ending and not self.is_cleaning_up:
+            self.has_raised_stop = self.is_stopped = True
+            raise asyncio.CancelledError
+
+    def stop(self) -> bool:
+        Branch.is_stopping = True
+        is_cancelled = super().cancel()
+        Branch.is_stopping = False
+        return is_cancelled
 
     def cancel(self, msg: Any = None) -> bool:
-        return not self.is_guarded and super().cancel(msg)
+        return not self.is_guarded and not self.intercept(self) and super().cancel(msg)
 
     def uncancel(self) -> int:
-        if self.cancelling() > 1:
+        if self.cancelling() > 1 or self.finally_depth or self.has_raised_stop:
             return super().uncancel()
         if self.is_ending:
             return 1  # A timeout then raises `CancelledError`.
@@ -75,16 +103,16 @@ class Ending:
         if not remaining:
             self.finished.set_result(None)
             return True
-        protected = [work for branch in remaining if branch.cancelling() for work in _list_started(branch)]
+        protected = [work for branch in remaining if branch.is_cleaning_up for work in _list_started(branch)]
         for call in self._calls:
             if call not in protected:
                 call.cancel()
         reached = [branch for branch in remaining if branch not in protected]
-        targets = [branch for branch in reached if not branch.cancelling()]
+        targets = [branch for branch in reached if not branch.is_cleaning_up]
         for branch in reached:
             branch.is_ending, branch.is_guarded = True, bool(targets)
         for branch in targets:
-            branch.spares_children = self._spares_children
+            branch.spares_children, branch.is_stopped = self._spares_children, True
             branch.stop()
         self._calls, self._spares_children = (), False
         return bool(targets)

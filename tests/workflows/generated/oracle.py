@@ -7,7 +7,9 @@ Invariants:
 - A prediction holds for every order of simultaneous events. Otherwise, `predict` raises `UndefinedError`.
 """
 
+import ast
 import asyncio
+import contextlib
 import contextvars
 import functools
 import inspect
@@ -60,7 +62,7 @@ def predict(program: Program) -> Prediction:
     """
     if program.retries:
         program = remove_outages(program)
-    with load_module("generated_oracle", program.render(), _GLOBALS) as module:
+    with load_module("generated_oracle", _mark_finally_blocks(program.render()), _GLOBALS) as module:
         prediction = _predict_all_orders(program, module, None)
         retry = next((each for each in prediction.interventions if each.kind == "retry"), None)
         if retry is not None:
@@ -75,6 +77,25 @@ def predict(program: Program) -> Prediction:
     if program.has_crashes and has_long_steps:
         raise UndefinedError("a crash could repeat a long step")
     return prediction
+
+
+def _mark_finally_blocks(source: str) -> str:
+    tree = ast.parse(source)
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Try | ast.TryStar) and node.finalbody:
+            marker = ast.withitem(ast.parse("in_finally()", mode="eval").body)
+            node.finalbody = [ast.With([marker], node.finalbody, lineno=0)]
+    return ast.unparse(tree)
+
+
+@contextlib.contextmanager
+def _in_finally() -> Iterator[None]:
+    owner = find_branch() or _RUN.get().main
+    owner.finally_depth += 1
+    try:
+        yield
+    finally:
+        owner.finally_depth -= 1
 
 
 def _predict_all_orders(program: Program, module: ModuleType, retry: Intervention | None) -> Prediction:
@@ -167,8 +188,11 @@ class World:
             branch.has_survived = True
         return self.outside.see(label, value, lap)
 
-    async def end(self, ending: Ending) -> None:
+    def begin(self, ending: Ending) -> None:
         self._endings.append(ending)
+
+    async def end(self, ending: Ending) -> None:
+        self.begin(ending)
         await _wait(ending.finished)
 
     def _on_idle(self) -> bool:
@@ -183,8 +207,9 @@ class World:
 
     def _advance_endings(self) -> bool:
         for run in self.runs:
-            for branch in run.branches:
+            for branch in (run.main, *run.branches):
                 branch.is_guarded = branch.spares_children = False
+                branch.forget_cleanup()
         has_acted = any(ending.act() for ending in self._endings)
         self._endings = [ending for ending in self._endings if not ending.finished.done()]
         return has_acted
@@ -195,7 +220,7 @@ class World:
             self.reject("the root may have left the history")
         if self._endings:
             self.reject("a branch never ends")
-        if any(branch.is_ending and branch.has_survived for run in self.runs for branch in run.branches):
+        if any(each.is_ending and each.has_survived for run in self.runs for each in (run.main, *run.branches)):
             self.reject("a branch that has to end catches an error during its cleanup")
         if self._problems:
             raise UndefinedError(self._problems[0])
@@ -401,6 +426,8 @@ class Call:
         self.world = world = World.current
         if world.is_over:
             raise asyncio.CancelledError
+        if parent is not None and not compensates:
+            parent.raise_if_due()
         self.function, self.arguments, self.parent, self.compensates = function, arguments, parent, compensates
         self.label: str = function.function.__name__ if function.kind == "workflow" else arguments[0]
         self.number = len(world.calls)
@@ -648,13 +675,15 @@ class Run:
         self.postponed: list[Call] = []
         """The calls that wait for a cancelled step to stop."""
         self._cancelled_state = "cancelled"
+        self._is_cancellation_due = False
+        """Whether a synchronous function was cancelled in a `finally` block, and has not been interrupted yet."""
         self._requests: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._replies: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self.world.runs.append(self)
         context = contextvars.Context()
         context.run(_RUN.set, self)
         body = call.function.function(*call.arguments) if self.is_async else self._run_in_thread()
-        self._main = asyncio.Task(body, loop=self.world.loop, context=context)
+        self.main = Branch(-1, body, loop=self.world.loop, context=context)
         self._supervisor = asyncio.Task(self._supervise(), loop=self.world.loop)
 
     def list_stopping_steps(self) -> list[LongStep]:
@@ -673,14 +702,43 @@ class Run:
     def cancel(self, state: str = "cancelled") -> None:
         if self.call.run is not self:
             self.call.cancel()
-        elif self.is_held or (self._main.done() and self.call.outcome is None):
+        elif self.is_held or (self.main.done() and self.call.outcome is None):
             self.world.reject("a workflow is cancelled while it is held or its function has ended")
         elif not self.is_async and self.list_long_steps():
             self.world.reject("a workflow is cancelled while it is in the call of a synchronous step")
         elif not self.is_cancelled:
-            self.is_cancelled, self._cancelled_state = self._main.cancel(), state
+            self.is_cancelled, self._cancelled_state = not self.main.done(), state
+            if not self.main.finally_depth:
+                self.main.stop()
+            elif self.is_async:
+                self._stop_after_cleanup(self.main)
+            else:
+                self._is_cancellation_due = True
         elif state != self._cancelled_state:
             self.world.reject("a workflow is both cancelled and timed out")
+
+    def intercept(self, branch: Branch) -> bool:
+        """Return whether a cancellation of a branch comes from that of the workflow, and waits for a cleanup."""
+        if not self.is_cancelled or branch.done() or self.world.is_over:
+            return False
+        is_deliberate = branch.has_met_cancellation or branch.is_part_of_cleanup or not _is_handling_cancellation()
+        if is_deliberate and not Branch.is_stopping:
+            return False
+        branch.has_met_cancellation = True
+        if branch.finally_depth and not branch.is_stopped:
+            self._stop_after_cleanup(branch)
+        return branch.is_stopped or branch.finally_depth > 0
+
+    def _stop_after_cleanup(self, branch: Branch) -> None:
+        branch.is_ending = True
+        self.world.begin(Ending([branch], ()))
+
+    def raise_if_due(self) -> None:
+        if branch := find_branch():
+            branch.raise_if_due()
+        elif self._is_cancellation_due and not self.main.finally_depth:
+            self._is_cancellation_due = False
+            raise Cancelled
 
     def terminate(self) -> None:
         """End the workflow without its cleanup."""
@@ -691,8 +749,8 @@ class Run:
         self._fail("cancelled", None)
 
     async def _supervise(self) -> None:
-        await _wait(self._main)
-        error = asyncio.CancelledError() if self._main.cancelled() else self._main.exception()
+        await _wait(self.main)
+        error = asyncio.CancelledError() if self.main.cancelled() else self.main.exception()
         has_returned = (error is None or isinstance(error, Restarted)) and not self.is_cancelled
         calls = [] if has_returned else [call for call in self.calls if not call.compensates]
         await self.world.end(Ending(self.branches, calls, spares_children=has_returned))
@@ -708,8 +766,8 @@ class Run:
         elif error is not None:
             self._fail("failed", error)
         else:
-            self._mark_if_order([self._main.result()])
-            self.call.end("succeeded", self._main.result())
+            self._mark_if_order([self.main.result()])
+            self.call.end("succeeded", self.main.result())
 
     def _mark_if_order(self, values: Iterable[Any]) -> None:
         if any(hasattr(value, "summary") for value in values):
@@ -732,6 +790,11 @@ class Run:
             raise error
         return value
 
+    def _interrupt_if_due(self) -> None:
+        if self._is_cancellation_due and not self.main.finally_depth:
+            self._is_cancellation_due = False
+            self.main.stop()
+
     async def _run_in_thread(self) -> Any:
         def run() -> None:
             try:
@@ -741,20 +804,31 @@ class Run:
 
         threading.Thread(target=contextvars.copy_context().run, args=[run], daemon=True).start()
         while not isinstance(request := self._requests.get(), tuple):
+            # The callback runs only if the request has to wait.
+            interruption = self.world.loop.call_soon(self._interrupt_if_due)
             try:
                 self._replies.put((await request, None))
             except asyncio.CancelledError:
-                self._main.uncancel()  # In Python 3.11.2, a later `asyncio.timeout` would not raise `TimeoutError`.
+                self.main.uncancel()  # In Python 3.11.2, a later `asyncio.timeout` would not raise `TimeoutError`.
                 self._replies.put((None, Cancelled()))
             except Exception as error:  # noqa: BLE001 - it is raised in the thread
                 self._replies.put((None, error))
+            interruption.cancel()
         if request[1] is not None:
             raise request[1]
         return request[0]
 
 
+def _is_handling_cancellation() -> bool:
+    error = sys.exception()
+    while error is not None and not isinstance(error, asyncio.CancelledError):
+        error = error.__context__
+    return error is not None
+
+
 def _create_branch(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Branch:
     branch = Branch(next(World.current.branch_numbers), coroutine, loop=loop, **options)
+    branch.intercept = _RUN.get().intercept
     _RUN.get().branches.append(branch)
     for saga in _SAGAS.get():
         saga.branches.append(branch)
@@ -912,12 +986,27 @@ class Saga:
         return self.__enter__()
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self._leave(error):
+        due = self._take_due(error)
+        if self._leave(error or due):
             self._run.block(self._compensate())
+        if due is not None:
+            raise due
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if self._leave(error):
+        due = self._take_due(error)
+        if self._leave(error or due):
             await self._compensate()
+        if due is not None:
+            raise due
+
+    def _take_due(self, error: BaseException | None) -> BaseException | None:
+        """Return the cancellation that has waited for a `finally` block at the end of a successful saga."""
+        try:
+            if error is None:
+                self._run.raise_if_due()
+        except (Cancelled, asyncio.CancelledError) as cancellation:
+            return cancellation
+        return None
 
     def _leave(self, error: BaseException | None) -> bool:
         _SAGAS.set(_SAGAS.get()[:-1])
@@ -1004,6 +1093,7 @@ _GLOBALS = {
     "quorate": _QUORATE,
     "execute": _execute,
     "pause": _pause,
+    "in_finally": _in_finally,
     "APP": "oracle",
     "RETRY": None,
     "ROOT_ADDRESS": "key=oracle",

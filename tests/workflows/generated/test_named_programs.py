@@ -57,7 +57,13 @@ RETRY_WITH_UPDATES = Program(
     main(s.Answer("q1", (s.Call("c2", behaviour="outage"),)), s.Answer("q3"), s.Sleep(8 * 24)),
     (Request(1, "job", count=2), Request(3, "job"), Request(7 * 24, "total timeout")),
 )
+RELEASE = s.Try("t1", (s.Call("c2"),), cleanup=(s.Call("c3", hours=3), s.Call("c4", "step")))
 PROGRAMS = {
+    "cancelled in finally": Program(main(s.Saga("s5", (s.Undo("u6"), RELEASE))), (Request(1, "cancellation"),)),
+    "timed out in the finally of a branch": Program(
+        main(s.Parallel("p5", ((RELEASE, s.Call("c6")), (s.Call("c7", hours=2),)), "group"), is_async=True),
+        (Request(1, "total timeout"),),
+    ),
     "cancelled during restarts": CANCELLED_DURING_RESTARTS,
     "timed out during restarts": TIMED_OUT_DURING_RESTARTS,
     "forced cancellation during an update": FORCED_DURING_AN_UPDATE,
