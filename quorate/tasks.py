@@ -15,7 +15,7 @@ import warnings
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import timedelta
 from types import FrameType, ModuleType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 import msgspec
 
@@ -45,6 +45,7 @@ from quorate.scheduling.model.handler import (
     Handler,
     HandlerDefinition,
     Isolation,
+    describe_wrapper,
     record_in_module,
     signature_of,
 )
@@ -52,6 +53,7 @@ from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.options import InvalidOptionError
 from quorate.scheduling.model.options import TaskOptions as StoredOptions
 from quorate.scheduling.model.task import Retry
+from quorate.scheduling.workflows.compensations import SagaCompensation
 
 if TYPE_CHECKING:
     from quorate.client.aio_handle import AsyncHandle
@@ -61,6 +63,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 
 RESERVED_PREFIX = "builtin."
@@ -358,7 +361,105 @@ class ConfiguredTask(Generic[P, R_co]):
         return {"handler": handler.name, **given, **self._options}
 
 
-class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
+class Compensable(Generic[P, R_co]):
+    """The base class of the decorated functions whose calls a saga can undo."""
+
+    _undone: Handler
+    _declaring_module: str | None
+    """The module that has applied the decorator, which need not be the one that defines the function."""
+
+    @overload
+    def compensation(self, handler: "TaskFunction[P, T]", /) -> "TaskFunction[P, T]": ...
+    @overload
+    def compensation(self, handler: ConfiguredTask[P, T], /) -> ConfiguredTask[P, T]: ...
+    @overload
+    def compensation(self, handler: "Step[P, T]", /) -> "Step[P, T]": ...
+    def compensation(self, handler: Any, /) -> Any:
+        """Declare the task, step or workflow with which a failed saga undoes each call of this function.
+
+        The compensation also runs if the call has failed or was cancelled, because it may have taken effect anyway. It
+        must therefore tolerate having nothing to undo. `quorate.current().undoes` is the `call_id` of that call.
+
+        Args:
+            handler: A decorated function with the same parameters as this one. It receives the call's arguments.
+
+        Returns:
+            `handler`, so that this method can be a decorator above `@quorate.task` or `@quorate.step`.
+
+        Raises:
+            TypeError: The parameters differ, the function already has a compensation, or it is in another module.
+        """
+        self._declare_compensation(handler, sys._getframe(1), takes_result=False)
+        return handler
+
+    @overload
+    def compensation_with_result(
+        self: "Compensable[P, Coroutine[Any, Any, R]]", handler: "TaskFunction[Concatenate[R, P], T]", /
+    ) -> "TaskFunction[Concatenate[R, P], T]": ...
+    @overload
+    def compensation_with_result(
+        self: "Compensable[P, Coroutine[Any, Any, R]]", handler: "Step[Concatenate[R, P], T]", /
+    ) -> "Step[Concatenate[R, P], T]": ...
+    @overload
+    def compensation_with_result(
+        self, handler: "TaskFunction[Concatenate[R_co, P], T]", /
+    ) -> "TaskFunction[Concatenate[R_co, P], T]": ...
+    @overload
+    def compensation_with_result(
+        self, handler: "Step[Concatenate[R_co, P], T]", /
+    ) -> "Step[Concatenate[R_co, P], T]": ...
+    def compensation_with_result(self, handler: Any, /) -> Any:
+        """Like `compensation`, but pass the call's result too, and therefore undo only the calls that have succeeded.
+
+        Args:
+            handler: A decorated function whose first parameter takes the result. The others are those of this function.
+
+        Returns:
+            `handler`.
+
+        Raises:
+            TypeError: As for `compensation`.
+        """
+        self._declare_compensation(handler, sys._getframe(1), takes_result=True)
+        return handler
+
+    def _declare_compensation(self, definition: Any, caller: FrameType, *, takes_result: bool) -> None:
+        undone = self._undone
+        # A proxy passes `isinstance`, but its own code would never run.
+        if not issubclass(type(definition), Compensable | ConfiguredTask):
+            advice = describe_wrapper(definition) or "; put `@quorate.task` or `@quorate.step` below this decorator"
+            raise TypeError(f"compensation of {undone.name}: got {definition!r:.80}, expected a task or step{advice}")
+        if (existing := undone.converter.compensation) is not None:
+            raise TypeError(f"{undone.name} already has the compensation {existing.handler.name}; declare only one")
+        module = caller.f_globals.get("__name__")
+        if module not in (self._declaring_module, getattr(undone.function, "__module__", None)):
+            raise TypeError(
+                f"the compensation of {undone.name} is declared in the module {module}, which a worker might not "
+                f"import; declare it in {self._declaring_module}"
+            )
+        is_step = not isinstance(definition, ConfiguredTask)
+        task: ConfiguredTask[..., Any] = ConfiguredTask(definition.step_handler, {}) if is_step else definition
+        undone.converter.compensation = SagaCompensation(undone, task.handler, is_step, takes_result, task.to_template)
+
+
+class Step(Compensable[P, R]):
+    """A function decorated with `@quorate.step`."""
+
+    def __init__(self, handler: Handler) -> None:
+        functools.update_wrapper(self, handler.function)
+        self.step_handler = handler
+        self._task = ConfiguredTask[P, R](handler, {})
+        self._undone = handler
+        self._declaring_module = find_caller().f_globals.get("__name__")
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Make a durable call in the body of a workflow. Anywhere else, call the function directly."""
+        if (body := find_workflow()) is None:
+            return cast(R, self.step_handler.function(*args, **kwargs))
+        return cast(R, body.call(self.step_handler, self._task.request(*args, **kwargs), is_step=True))
+
+
+class TaskFunction(ConfiguredTask[P, R_co], Compensable[P, R_co], HandlerDefinition):
     """A function decorated with `@quorate.task`. It remains callable with its original signature."""
 
     __name__: str
@@ -367,6 +468,8 @@ class TaskFunction(ConfiguredTask[P, R_co], HandlerDefinition):
     def __init__(self, function: Callable[P, R_co], handler: Handler) -> None:
         functools.update_wrapper(self, function)
         super().__init__(handler, {})
+        self._undone = handler
+        self._declaring_module = find_caller().f_globals.get("__name__")
 
     @property
     def name(self) -> str:

@@ -6,7 +6,7 @@ import inspect
 import re
 from collections.abc import Callable, Generator, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
@@ -14,7 +14,7 @@ from quorate.conversion.plain import ConversionError, convert_named, encode_json
 from quorate.conversion.requests import normalize_request
 from quorate.conversion.restoration import restoring
 from quorate.conversion.text import shorten
-from quorate.scheduling.model.handler import Handler, SignalDefinition, describe_wrapper, record_in_module
+from quorate.scheduling.model.handler import Handler, SignalDefinition, record_in_module
 from quorate.scheduling.model.journal import (
     REJECTION_MAX,
     SIGNAL_NAME_DESCRIPTION,
@@ -27,6 +27,7 @@ from quorate.scheduling.model.task import Retry
 from quorate.tasks import (
     ConfiguredTask,
     HandlerOptions,
+    Step,
     TaskDecorator,
     TaskFunction,
     check_function,
@@ -87,20 +88,6 @@ def workflow(
     for option in sorted(_ATTEMPT_OPTIONS.keys() & options.keys()):
         raise TypeError(f"@quorate.workflow has no option {option!r}; {_ATTEMPT_OPTIONS[option]}")
     return declare_handler(name, options, is_workflow=True)
-
-
-class Step(Generic[P, R]):
-    """A function decorated with `@quorate.step`."""
-
-    def __init__(self, handler: Handler) -> None:
-        functools.update_wrapper(self, handler.function)
-        self.step_handler = handler
-        self._task = ConfiguredTask[P, R](handler, {})
-
-    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        if (body := find_workflow()) is None:
-            return cast(R, self.step_handler.function(*args, **kwargs))
-        return cast(R, body.call(self.step_handler, self._task.request(*args, **kwargs), is_step=True))
 
 
 class StepDecorator(Protocol):
@@ -453,63 +440,40 @@ class Published(Generic[T]):
 
 
 class Saga:
-    """The compensations of a block. Calling it with a task or step and its arguments registers one."""
+    """A block whose calls are undone by their compensations if it fails."""
 
     def __init__(self) -> None:
         self._body = _require_workflow("quorate.saga")
         self._open: OpenSaga | None = None
-        self._starts: list[Callable[[], Any]] = []
-
-    def __call__(self, function: ConfiguredTask[P, Any] | Step[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Register a compensation. Do so before the call that it undoes, which may take effect and still fail.
-
-        A manual retry counts the block's next call as undone by it, and needs a choice to repeat any other call.
-        """
-        self._body.check_active()  # An eviction can unwind the block before a branch that it has started.
-        if self._open is None:
-            raise RuntimeError("a compensation can be registered only inside the block `with quorate.saga() as undo:`")
-        inline = function.step_handler if isinstance(function, Step) else None
-        task: object = function if inline is None else ConfiguredTask(inline, {})
-        # A proxy passes `isinstance`, but its own code would never run.
-        if not isinstance(task, ConfiguredTask) or not issubclass(type(function), ConfiguredTask | Step):
-            expected = "a task or step and its arguments, as in undo(refund, id)"
-            raise TypeError(f"got {function!r:.80}, expected {expected}{describe_wrapper(function)}")
-        # The journal has no record of a registration, so it cannot show that the validators have accepted the values.
-        with restoring() if self._body.is_replaying else contextlib.nullcontext():
-            request = task.request(*args, **kwargs)
-        self._starts.append(self._body.prepare(request, inline, compensates=True))
-        self._open.block.unpaired_compensations += 1
 
     def _leave(self, error: BaseException | None) -> "Iterator[Trigger]":
         if self._open is not None:
-            yield from self._body.exit_saga(self._open, self._starts, error)
+            yield from self._body.exit_saga(self._open, error)
         self._open = None
 
-    def __enter__(self) -> Self:
+    def __enter__(self) -> None:
         self._body.require_sync("`with quorate.saga()`", "`async with quorate.saga()`")
         self._open = self._body.enter_saga()
-        return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
         for trigger in self._leave(error):
             self._body.block(trigger, is_shielded=True)
 
-    async def __aenter__(self) -> Self:
+    async def __aenter__(self) -> None:
         self._open = self._body.enter_saga()
-        return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: TracebackType | None) -> None:
         await self._body.await_shielded(self._leave(error))
 
 
 def saga() -> Saga:
-    """Open a block that undoes its work if it ends with an exception or a cancellation.
+    """Open a block that undoes its calls if it ends with an exception or a cancellation.
 
-    The block then cancels the calls that it started, waits for them to end, runs the compensations one at a time in
+    The block then cancels the calls that it started, waits for them to end, runs their compensations one at a time in
     reverse order, and raises the original exception. If a compensation fails for good, the workflow is held until an
-    operator repeats or skips it. Async workflows use `async with`.
+    operator repeats or skips it. Declare a compensation with `@f.compensation` or `@f.compensation_with_result`.
 
     Returns:
-        A context manager whose value registers compensations, as in `undo(refund, order.id)`.
+        A context manager. Async workflows use `async with`.
     """
     return Saga()

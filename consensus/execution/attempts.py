@@ -136,6 +136,7 @@ def build_attempt(machine: StateMachine, task: Task, fence: int, now: float) -> 
         timeline=task.timeline,
         event_count=task.event_count,
         lineage=task.lineage,
+        undoes="" if runtime is None else runtime.undoes,
         needs_replay=workflow is not None and workflow.seen > 0,
         journal=None if workflow is None else _read_first_page(machine, workflow),
         defaults_index=machine.defaults_index,

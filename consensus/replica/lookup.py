@@ -242,7 +242,8 @@ def preview_retry(
         if rejection.outcome.reason != "needs_choice":
             return rejection.outcome
         effect = find_retry_effect(replica, task, choice)
-        return Refused("needs_choice", f"{rejection.outcome.detail}, which would {effect.description}")
+        other = f"; a retry from the start would {effect.from_start}" if effect.from_start else ""
+        return Refused("needs_choice", f"{rejection.outcome.detail}, which would {effect.description}{other}")
     return None
 
 

@@ -27,7 +27,7 @@ ACTIONS = {
     "write_off": ("warehouse.write_off",),
 }
 HANDLERS = {"bank.charge": "orders.charge", "bank.void": "orders.void", "bank.refund": "orders.refund"}
-HANDLERS |= dict.fromkeys(ROBOT_ACTIONS, "orders.move")
+HANDLERS |= dict.fromkeys(ROBOT_ACTIONS, "orders.move") | {"warehouse.reserve": "orders.reserve"}
 """The handler of each action that is a task. The other actions are inline steps."""
 BREAKER_TRANSITIONS = {("opened", "half_open"), ("half_open", "opened"), ("half_open", "closed"), ("closed", "opened")}
 COMPENSATIONS = {action: compensation for compensation, action in UNDOES.items()}

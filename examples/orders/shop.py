@@ -11,6 +11,7 @@ from typing import Literal
 
 import quorate
 from examples.orders.services import Unavailable, call
+from quorate.types import TaskOptions
 
 ROBOTS = 8
 SIGNATURE_CENTS = 250_000
@@ -32,15 +33,10 @@ class Order:
 
 @quorate.workflow("orders.sell")
 def sell(order: Order) -> str:
-    with quorate.saga() as undo:  # If the block fails, the compensations run in reverse order.
-        receipt = ""
-        if order.cents:
-            undo(void, order)
-            receipt = charge(order)
-        undo(notify, "warehouse.put_back", order)
-        goods = move_goods("warehouse.reserve", order, after=receipt)
-        undo(notify, "carrier.recall", order)
-        parcel = notify("carrier.ship", order, after=goods)
+    with quorate.saga():  # If the block fails, the compensations of its calls run in reverse order.
+        receipt = charge(order) if order.cents else ""
+        goods = reserve.options(**use_robot(order))(order, after=receipt)
+        parcel = ship(order, after=goods)
         if order.cents >= SIGNATURE_CENTS and not signature.get(timeout=timedelta(days=3)):
             raise quorate.Fail("the customer refused the parcel")
     return parcel
@@ -48,31 +44,56 @@ def sell(order: Order) -> str:
 
 @quorate.workflow("orders.take_back")
 def take_back(order: Order) -> str:
-    parcel = notify("carrier.collect", order)
-    goods = move_goods("warehouse.restock", order, after=parcel)
+    parcel = collect(order)
+    goods = move.options(**use_robot(order))("warehouse.restock", order, after=parcel)
     return refund(order, after=goods) if order.cents else goods
 
 
 @quorate.workflow("orders.write_off")
 def write_off(order: Order) -> str:
-    return move_goods("warehouse.write_off", order)
+    return move.options(**use_robot(order))("warehouse.write_off", order)
 
 
-def move_goods(action: str, order: Order, after: str = "") -> str:
-    """Wait for one of the warehouse's robots, which all peers share. VIP orders go first."""
-    robots = {"key": f"robots:{order.country}", "running": ROBOTS}
-    return move.options(throttle=robots, priority=order.priority).submit(action, order, after).result()
+def use_robot(order: Order) -> TaskOptions:
+    """Make a task wait for one of the warehouse's robots, which all peers share. VIP orders go first."""
+    return {"throttle": {"key": f"robots:{order.country}", "running": ROBOTS}, "priority": order.priority}
+
+
+def send(action: str, order: Order, after: str = "") -> str:
+    return call(action, order.number, order.quantity, order.country, after)
 
 
 # A step runs inside its workflow. A task runs on any peer, and can have a circuit breaker, a throttle or a priority.
-@quorate.step("orders.notify", retry=RETRY)
-def notify(action: str, order: Order, after: str = "") -> str:
-    return call(action, order.number, order.quantity, order.country, after)
+@quorate.step("orders.ship", retry=RETRY)
+def ship(order: Order, after: str) -> str:
+    return send("carrier.ship", order, after)
+
+
+@ship.compensation
+@quorate.step("orders.recall", retry=RETRY)
+def recall(order: Order, after: str) -> str:  # noqa: ARG001 - a compensation has the parameters of its call
+    return send("carrier.recall", order)
+
+
+@quorate.step("orders.collect", retry=RETRY)
+def collect(order: Order) -> str:
+    return send("carrier.collect", order)
+
+
+@quorate.task("orders.reserve", retry=RETRY)
+def reserve(order: Order, after: str) -> str:
+    return send("warehouse.reserve", order, after)
+
+
+@reserve.compensation
+@quorate.step("orders.put_back", retry=RETRY)
+def put_back(order: Order, after: str) -> str:  # noqa: ARG001
+    return send("warehouse.put_back", order)
 
 
 @quorate.task("orders.move", retry=RETRY)
-def move(action: str, order: Order, after: str) -> str:
-    return call(action, order.number, order.quantity, order.country, after)
+def move(action: str, order: Order, after: str = "") -> str:
+    return send(action, order, after)
 
 
 @quorate.task("orders.charge", retry=RETRY, breaker=BREAKER)
@@ -80,6 +101,7 @@ def charge(order: Order) -> str:
     return call("bank.charge", order.number, order.cents, order.country)
 
 
+@charge.compensation
 @quorate.task("orders.void", retry=RETRY, breaker=BREAKER)
 def void(order: Order) -> str:
     return call("bank.void", order.number, order.cents, order.country)

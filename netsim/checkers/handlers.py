@@ -160,7 +160,7 @@ class SuspectsIsolated(TaskEventChecker):
         """Return whether a suspended attempt ran as far as it could, instead of being stopped by a deploy."""
         observed = self.world.workflows.attempts.get(fence)
         outcome = None if observed is None else observed.outcome
-        return isinstance(outcome, Suspend) and outcome.hold not in RETRIED_HOLDS
+        return isinstance(outcome, Suspend) and outcome.hold not in (*RETRIED_HOLDS, "changed_call")
 
     def end(self) -> None:
         for start in self.world.started_attempts:

@@ -121,6 +121,10 @@ class JournalsConsistent(Checker):
                     raise self.violation(f"the journal of {observed.attempt.task} lacks the acknowledged {record}")
 
 
+def _is_reset_by_retry(event: JournalEvent) -> bool:
+    return isinstance(event, CallCancelled) or (isinstance(event, Observed) and event.kind == "uncompensated")
+
+
 def _find_problems(journal: list[JournalEvent]) -> Iterator[str]:
     earlier: set[JournalEvent] = set()
     unfinished: set[TaskId] = set()
@@ -129,8 +133,8 @@ def _find_problems(journal: list[JournalEvent]) -> Iterator[str]:
         if isinstance(event, Called | CallCancelled | Signalled | Started | Observed | Replied) and event in earlier:
             yield f"has {event} twice"
         earlier.add(event)
-        if isinstance(event, Retried):  # A repeated call can be cancelled again.
-            earlier = {each for each in earlier if not isinstance(each, CallCancelled)}
+        if isinstance(event, Retried):  # A repeated call can be cancelled again, and a saga can fail again.
+            earlier = {each for each in earlier if not _is_reset_by_retry(each)}
         elif isinstance(event, SignalsWithdrawn):  # The next run can pass a signal back once this one is retried.
             earlier -= {journal[position] for position in event.positions}
         elif isinstance(event, Called):

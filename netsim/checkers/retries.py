@@ -1,11 +1,10 @@
 """Check the manual retries of scripted workflows, from the calls that ran and without the product's analysis of them.
 
 Invariants:
-- A call that has taken effect is replaced by a new one only if its saga has compensated. Without a choice, the saga
-  has run a compensation for each such call, and the workflow has made no call after its error.
+- A call that has taken effect is replaced by a new one only if its own compensation has run.
+- Without a choice, a retry follows no call after the error, and keeps no message or result that follows an undone call.
 - A failed call without a compensation keeps its ID, unless the operator has made a choice.
-- A call that a saga has undone never runs again with its ID, and no later execution receives its result. Only
-  the operator's choice may keep the result of such a call, and only if the call precedes the saga.
+- A call that a saga has undone never runs again with its ID, and no later execution receives its result.
 - A workflow that fails with the error of a call lists no call after that error, unless it has reported the error.
 - A journal begins again only at a restart or by the operator's choice. A retry creates no task in place of the old one.
 - A call whose error a workflow has received is not retried alone.
@@ -23,8 +22,8 @@ import msgspec
 from quorate.consensus.protocol.commands import IdempotentCommand, RetryTask
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workflows import BEFORE_SAGA, REPORT_STEP, UNCOMPENSATED, UNDO_STEP, ObservedExecution
-from quorate.scheduling.model.journal import Called, Ended, Raised, Started
+from quorate.netsim.world.workflows import REPORT_STEP, UNCOMPENSATED, UNDO_STEP, ObservedExecution
+from quorate.scheduling.model.journal import Called, Ended, Raised
 from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State, TaskId
 
@@ -121,6 +120,7 @@ class RetriesRepeatNothing(LedgerChecker):
         self._check_replaced(runs)
         self._check_uncompensated(runs)
         self._check_undone(runs)
+        self._check_kept()
 
     def _list_runs(self) -> dict[str, list[_Run]]:
         log = self.world.workflows
@@ -157,19 +157,13 @@ class RetriesRepeatNothing(LedgerChecker):
         return any(each.first.follows_rewind_of(execution.first) for each in self.world.workflows.executions)
 
     def _check_replaced(self, runs: dict[str, list[_Run]]) -> None:
-        replaced: defaultdict[tuple[Started | None, int], list[str]] = defaultdict(list)
         for label, found in runs.items():
             for old, new in pairwise(found) if not label.startswith((UNDO_STEP, REPORT_STEP)) else ():
-                before = old.execution.first
-                after = new.execution.first
-                if old.call == new.call or old.call not in self._effective or before.started != after.started:
-                    continue
-                labels = replaced[before.started, before.rewinds]
-                labels.append(label)
-                compensations = self._list_compensations(runs, old.execution)
-                is_chosen = bool(self._list_choices(old.execution.task, old.at, new.at) - {None})
-                if not compensations or (len(labels) > len(compensations) and not is_chosen):
-                    raise self.violation(f"a retry repeated {labels} after the compensations {compensations}")
+                is_same_journal = old.execution.first.started == new.execution.first.started
+                is_replaced = old.call != new.call and old.call in self._effective and is_same_journal
+                compensations = runs.get(UNDO_STEP + label, ())
+                if is_replaced and not any(old.at <= run.at <= new.at for run in compensations):
+                    raise self.violation(f"a retry repeated {label}, which no compensation had undone")
 
     def _check_uncompensated(self, runs: dict[str, list[_Run]]) -> None:
         for label, found in runs.items():
@@ -177,13 +171,13 @@ class RetriesRepeatNothing(LedgerChecker):
                 if old.call != new.call and not self._follows_choice(new.execution, old.at):
                     raise self.violation(f"a retry gave a new ID to the step {label}, which had taken effect")
 
-    def _list_compensations(self, runs: dict[str, list[_Run]], execution: ObservedExecution) -> list[str]:
-        """List the compensations that ran between the same two retries as an execution."""
-        return [
-            label
-            for label, found in runs.items()
-            if label.startswith(UNDO_STEP) and any(run.execution.first.is_same_pass(execution.first) for run in found)
-        ]
+    def _check_kept(self) -> None:
+        executions = self.world.workflows.executions
+        for failed in [each for each in executions if each.kept]:
+            started_at = self._claimed_at[failed.first.attempt.fence]
+            for retried in executions:
+                if retried.first.follows_rewind_of(failed.first) and not self._follows_choice(retried, started_at):
+                    raise self.violation(f"a retry without a choice kept {failed.kept}, which followed an undone call")
 
     def _check_undone(self, runs: dict[str, list[_Run]]) -> None:
         log = self.world.workflows
@@ -193,8 +187,6 @@ class RetriesRepeatNothing(LedgerChecker):
                 first = compensation.execution.first
                 undone = {run.call for run in runs.get(label, ()) if run.execution.first.is_same_pass(first)}
                 later = [each for each in log.executions if each.first.follows_rewind_of(first)]
-                if label.endswith(BEFORE_SAGA):
-                    later = [each for each in later if not self._follows_choice(each, compensation.at)]
                 used = {run.call for run in runs.get(label, ()) if run.execution in later}
                 used.update([each.results[label] for each in later if label in each.results])
                 for call in sorted(undone & used):

@@ -235,7 +235,7 @@ class SagasCompensate(Checker):
             steps = [step for step in log.steps if step.attempt and step.attempt.is_same_pass(observed)]
             labels = [step.label for step in steps if step.label in execution.compensations]
             if list(dict.fromkeys(labels)) != execution.compensations[::-1]:
-                raise self.violation(f"a saga registered {execution.compensations}, but ended after running {labels}")
+                raise self.violation(f"a saga needed {execution.compensations}, but ended after running {labels}")
 
 
 def _is_abort(event: JournalEvent) -> bool:

@@ -257,7 +257,7 @@ class BackupParams(StrictSpec, frozen=True, tag="backup"):
 
 WorkflowAction = Literal[
     "step", "stage", "child", "spawn", "parallel", "nested", "sleep", "signal", "race", "restart", "fail", "hang",
-    "long_sleep", "deadlock", "serve", "handle", "send", "raise", "nested_raise", "early_step", "lose_response",
+    "long_sleep", "deadlock", "serve", "handle", "send", "raise", "nested_raise", "lose_response",
     "ignore",
 ]  # fmt: skip
 WorkflowStop = Literal["", "cancel", "force", "deadline", "total_timeout", "retry", "revive"]
@@ -292,14 +292,14 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
             arrived, and another one between reading and answering it.
             `send` finds the workflow by its own key, and then signals a new child three times, of which it reads two.
             `raise` is a step that always raises an exception, and `nested_raise` calls a child workflow with one.
-            `early_step` must be the first action. It runs before the saga, which nevertheless undoes it.
             `lose_response` is a step that takes effect and then raises an exception. It has no compensation.
-            At an even index, it receives a part of the previous step's result.
+            At an even index, it receives a part of the previous step's result, and the client accepts a change in it.
             `ignore` submits a child that fails at once, and never reads its outcome.
         throttle: The key of a throttle that lets one workflow run at a time. The action `deadlock` calls a child with
             the same key, and catches the error.
         is_async: Whether the workflow is an `async def` function.
-        is_saga: Whether the workflow compensates its calls after a failure or a cancellation.
+        is_saga: Whether the workflow compensates its calls after a failure or a cancellation. The steps of `parallel`
+            have no compensations.
         needs_operator: Whether its last compensation fails once, so that the client has to make the workflow ready.
         run_s: The duration of each step, child and sleep.
         signals: The number of signals that the client sends. It must cover the `signal` and `race` actions.

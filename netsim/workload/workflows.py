@@ -150,7 +150,7 @@ class WorkflowClient(SimClient):
         self._task = TaskId(done.value[0])
         params = self._params
         self._signal_after(0)
-        if params.needs_operator:
+        if params.needs_operator or "lose_response" in params.actions:
             self._release_when_held()
         if params.stop in ("cancel", "force"):
             self._plan_cancellation()
@@ -214,10 +214,10 @@ class WorkflowClient(SimClient):
         """Act as the operator for the rest of the run, because a retry can revive the workflow."""
         self.world.after(OPERATOR_POLL_S, self._release_when_held)
         task = self.world.find_on_leader(self._task)
-        if task is None or (task.state, task.reason) != (State.HELD, "needs_intervention"):
+        if task is None or task.state is not State.HELD or task.reason not in ("needs_intervention", "diverged"):
             return
         if connection := self.connect():
-            connection.propose(MakeReady(task.id))
+            connection.propose(MakeReady(task.id, accept="lose_response" if task.reason == "diverged" else ""))
 
     def _retry(self, connection: Connection, reply: Reply) -> None:
         found = connection.peer.find(self._task)

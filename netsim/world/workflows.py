@@ -50,8 +50,6 @@ PUBLISHED_SERVED = "served"
 """The published names: the index of an action, a third of it, and the index of the latest action that has replied."""
 READ_STEP = "r"
 """The suffix in the label of a step that runs for an update which its workflow has read."""
-BEFORE_SAGA = " before the saga"
-"""The suffix in the label of a step that precedes the saga which undoes it."""
 UNCOMPENSATED = " without a compensation"
 """The suffix in the label of a step that takes effect although it fails, and that no saga undoes."""
 UNDO_STEP = "undo "
@@ -181,7 +179,8 @@ class ObservedExecution:
         children: The ID of each child, by label.
         results: The ID of each call whose result it has received, by label.
         staged: The tasks that its completed steps have submitted.
-        compensations: The labels of the compensations that it has registered.
+        compensations: The labels of the compensations of the calls that it has made in a saga.
+        kept: The labels of the messages and uncompensated results that it has received after one of those calls.
         sleeps_ms: How far its clock has advanced during each sleep.
         published: The latest value that it has set.
     """
@@ -196,6 +195,7 @@ class ObservedExecution:
     results: dict[str, TaskId] = field(default_factory=dict)
     staged: list[TaskId] = field(default_factory=list)
     compensations: list[str] = field(default_factory=list)
+    kept: list[str] = field(default_factory=list)
     sleeps_ms: list[int] = field(default_factory=list)
     has_returned: bool = False
     published: int = 0

@@ -133,6 +133,7 @@ class Context:
         schedule: The schedule that created this task, as `namespace/name`, or "" if there is none.
         args: The handler's arguments, with the results of dependencies filled in, converted to the annotated types.
         call_id: An idempotency key for this piece of work: the stable ID of an inline step, or else the task ID.
+        undoes: In a compensation that a saga runs, the `call_id` of the call that it undoes. Otherwise, it is None.
         cancelled: Signal that is set when the task is cancelled, the attempt times out or the peer shuts down.
         lost: Signal that is set when the peer's lease expires. Another peer may then be running the task, so external
             writes need the fencing token.
@@ -182,6 +183,7 @@ class Context:
         self.staging_pid: int | None = os.getpid()
         """Internal ID of the process that may stage effects, or None once the handler has returned."""
         self.task = self.call_id = attempt.task
+        self.undoes: str | None = attempt.undoes or None
         self.key = attempt.key
         self.handler = attempt.handler
         self.phase = "main" if attempt.failure is None else "failure"

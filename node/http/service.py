@@ -187,7 +187,9 @@ class HttpService:
             info.failed_workflow = advice.failed_workflow or OMITTED
             info.has_failed_for_caller = has_failed_for_caller(task) or OMITTED
             if info.workflow and advice.effect:
-                info.workflow.retry_effect, info.workflow.retry_needs = advice.effect
+                info.workflow.retry_effect = advice.effect.description
+                info.workflow.retry_needs = advice.effect.needs
+                info.workflow.retry_effect_from_start = advice.effect.from_start
         if not has_args:
             info.args = OMITTED
         return info

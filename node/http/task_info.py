@@ -38,6 +38,7 @@ from quorate.node.http.serialization import (
 )
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.failures import failed_calls_of
+from quorate.scheduling.model.journal import CHANGED_CALL
 from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS, describe_hold
 from quorate.scheduling.model.runtime import RecoveryPlan, TaskRuntime
 from quorate.scheduling.model.task import TERMINAL_STATES, Retry, State, Task, TaskError, TimelineEvent, decode_timeline
@@ -123,6 +124,8 @@ def render_task(task: Task, machine: StateMachine, caller: Caller) -> TaskInfo:
         info.expires = format_optional_time(task.runtime.limits.expires_at_ms)
     if task.runtime is not None and task.runtime.variants.version:
         info.version = task.runtime.variants.version
+    if task.runtime is not None and task.runtime.undoes:
+        info.undoes = task.runtime.undoes
     if task.trace:
         info.trace_id = trace_id_of(task.trace)
     if task.lineage is not None:
@@ -153,6 +156,7 @@ def render_workflow(task: Task, machine: StateMachine) -> WorkflowInfo | None:
     if record is not None:
         info.waiting_for = None if task.state is State.READY else record.waiting_for
         info.cancel_requested = record.cancellation is not None and not has_ended(task)
+        info.has_changed_call = record.hold == CHANGED_CALL and task.state is State.HELD
         info.awaited_signals = record.awaited_signals
         info.is_waiting = machine.workflows.is_waiting(task)
     return info

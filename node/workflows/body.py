@@ -7,12 +7,14 @@ Invariants:
 
 import asyncio
 import contextlib
+import contextvars
 import copy
 import functools
 import math
 import re
 import sys
 import threading
+import warnings
 import weakref
 import zlib
 from collections import Counter
@@ -27,7 +29,7 @@ from quorate.conversion.converter import Converter
 from quorate.conversion.durations import Duration, to_seconds
 from quorate.conversion.exceptions.task_errors import describe_change, make_task_error
 from quorate.conversion.plain import convert_named, encode_json
-from quorate.conversion.references import HasOutput
+from quorate.conversion.references import HasOutput, Reference
 from quorate.conversion.requests import find_converter, normalize_request
 from quorate.conversion.restoration import find_restoration, restoring
 from quorate.conversion.untyped import encode_untyped
@@ -44,16 +46,18 @@ from quorate.node.workflows.closures import find_variables
 from quorate.node.workflows.deadlocks import describe_rejected_wait
 from quorate.node.workflows.execution import Execution
 from quorate.node.workflows.external import ExternalPayload, restore_rejection
-from quorate.node.workflows.loop import SAGAS, OpenSaga, WorkflowLoop, reject_step
+from quorate.node.workflows.loop import LAST_SAGA, SAGAS, OpenSaga, PendingCompensation, WorkflowLoop, reject_step
 from quorate.node.workflows.nondeterminism import describe_changing_call
 from quorate.node.workflows.races import Race, listening
+from quorate.node.workflows.random_values import RandomStream
 from quorate.node.workflows.source_lines import find_source_line
 from quorate.node.workflows.steps import StepPayload
-from quorate.node.workflows.values import RandomStream, RecordedValues
+from quorate.node.workflows.values import RecordedValues
 from quorate.node.workflows.variables import isolate_variables
 from quorate.scheduling.model.addresses import Address, build_address
 from quorate.scheduling.model.handler import Handler, SignalDefinition
 from quorate.scheduling.model.journal import (
+    CHANGED_CALL,
     MAX_CANCELLED_RESTARTS,
     REPLY_MAX_BYTES,
     SIGNAL_NAME_DESCRIPTION,
@@ -69,7 +73,9 @@ from quorate.scheduling.model.task import NO_ROOM, AttemptOutcome
 from quorate.scheduling.model.types import TaskError, TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.calls import Call, Trigger, describe_call
+from quorate.scheduling.workflows.compensations import replace_handles
 from quorate.scheduling.workflows.divergence import DivergenceError
+from quorate.scheduling.workflows.kept_calls import ChangedCallError
 from quorate.scheduling.workflows.published import ObsoleteNamesError
 
 POLLS_MAX = 100_000
@@ -79,6 +85,8 @@ _HANDLED_AT = "__quorate_handled_at__"
 
 Attributes with such names are not recorded with an error. A parent would otherwise take its child's count for its own.
 """
+_shown_warnings: dict[Any, Any] = {}
+"""The registry in which `warnings` notes the sagas that it has already reported."""
 
 
 class _HandleInBody(HasOutput[Any]):
@@ -293,10 +301,7 @@ class Body:
             return SystemRandom()
         if kind not in self._streams:
             self._streams[kind] = RandomStream(self.replay, kind)
-        return self._streams[kind].generator
-
-    def _read_random_marks(self) -> dict[str, bytes]:
-        return {kind: stream.read_mark() for kind, stream in self._streams.items()}
+        return self._streams[kind]
 
     def check_reads(self) -> None:
         """Raise `DivergenceError` if changed code has read something that differs from what earlier attempts saw.
@@ -439,8 +444,11 @@ class Body:
     def diverge(self, error: DivergenceError) -> NoReturn:
         """Unwind the function and stall the workflow, because the body does not match its journal.
 
-        The cluster tries the workflow again for a while, and then holds it. A deadlock is held at once.
+        The cluster tries the workflow again for a while, and then holds it. A deadlock is held at once, and so is a
+        retry that has changed a kept call, because no deploy resolves these.
         """
+        if isinstance(error, ChangedCallError):
+            self.execution.unwind(stall(CHANGED_CALL, str(error)))
         # Unchanged code can diverge too. A branch may be stuck at a global `asyncio.Lock` that was free in an earlier
         # attempt, and so omit its recorded calls. That deadlock is the real cause, so it is reported instead.
         if self.loop is not None:
@@ -617,7 +625,7 @@ class Body:
         self._note_handled_error()
         timer = self.replay.calls.start_timer(due_ms, find_source_line())
         for saga in SAGAS.get():
-            saga.block.add(timer)
+            saga.block.calls.append(timer)
         return timer
 
     def sleep(self, duration: Duration) -> None:
@@ -628,17 +636,12 @@ class Body:
     # --- Calls ---
 
     def prepare(
-        self,
-        request: Mapping[str, Any],
-        step: Handler | None = None,
-        *,
-        is_detached: bool = False,
-        compensates: bool = False,
+        self, request: Mapping[str, Any], step: Handler | None = None, *, is_detached: bool = False
     ) -> Callable[[], Any]:
         """Check a call and copy its arguments. Return a function that requests the call and returns its handle.
 
-        The two are separate because a compensation, or a call in a coroutine, is requested later than it is written.
-        `step` is the handler of an inline step, or None for a task. `compensates` marks the compensation of a saga.
+        The two are separate because a call in a coroutine is requested later than it is written. `step` is the handler
+        of an inline step, or None for a task.
         """
         self.check_active()
         self.check_awaited()
@@ -662,20 +665,17 @@ class Body:
         # Without `run_after_failure`, a failed dependency fails this call, so reading this call's error handles both.
         dependencies = () if request.get("run_after_failure") else tuple(normalized.get("after") or ())
         # The arguments and context variables are copied now, because the body may change them before the call starts.
-        if step is None:
-            payload: Any = ChildPayload(copy.deepcopy(request), isolate_variables())
-        else:
-            # A replay does not run the step again, so the body's variables that it can assign with `nonlocal` are
-            # watched for changes.
-            closure = find_variables(step.function, self.handler.function)
-            payload = StepPayload(step, encode_json(args), isolate_variables(), closure)
+        payload = self._build_payload(request, args, step, isolate_variables())
+        undo = None
+        # A saga cannot wait for a detached task, so a compensation could overtake it.
+        if converter is not None and converter.compensation is not None and not is_detached:
+            undo = PendingCompensation(converter.compensation, copy.deepcopy(request), isolate_variables())
 
         def start() -> ChildHandle | ExternalHandle:
             """Request the call that was prepared above, and return the handle that the body receives for it."""
-            call = self._request(kind, request["handler"], arguments, line, compensates=compensates)
+            call = self._request(kind, request["handler"], arguments, line, undo)
             call.payload = payload
             call.dependencies = dependencies
-            call.is_read = compensates  # The saga reads the outcome.
             call.handles_error = handles_error
             if kind == "detached":
                 # If a task with the same key already exists, the cluster creates no task with `call.id`. The handle
@@ -685,6 +685,16 @@ class Body:
             return ChildHandle(self, call, converter)
 
         return start
+
+    def _build_payload(
+        self, request: Mapping[str, Any], args: Any, step: Handler | None, variables: contextvars.Context
+    ) -> ChildPayload | StepPayload:
+        """Return what the driver needs to start a call. `args` are the normalized arguments of `request`."""
+        if step is None:
+            return ChildPayload(copy.deepcopy(request), variables)
+        # A replay does not run the step again, so the body's variables that it can assign with `nonlocal` are watched
+        # for changes.
+        return StepPayload(step, encode_json(args), variables, find_variables(step.function, self.handler.function))
 
     def _identify_arguments(self, data: Any, converter: Converter | None) -> CallArguments:
         """Return the arguments in the form in which they are compared with those of recorded calls.
@@ -699,44 +709,38 @@ class Body:
         return CallArguments(data, converter)
 
     def _request(
-        self, kind: CallKind, name: str, arguments: CallArguments, line: str, *, compensates: bool = False
+        self, kind: CallKind, name: str, arguments: CallArguments, line: str, undo: PendingCompensation | None = None
     ) -> Call:
         """Request a call, and register it with the open sagas and the running branch.
 
         `line` is the place in the body's source code that makes the call.
         """
         self.check_active()
-        # Code that was cleaning up when it was cancelled must not start new work afterwards, except a compensation.
-        if not compensates and (self.loop is not None or self.is_cancellation_due):
+        # Code that was cleaning up when it was cancelled must not start new work afterwards.
+        if self.loop is not None or self.is_cancellation_due:
             self._raise_if_due()
         sagas = SAGAS.get()
-        # Most calls are outside a saga, and skip the comprehension, which costs a function call in Python 3.11.
-        uncompensated_in = (
-            [saga.block.number for saga in sagas if not saga.block.unpaired_compensations] if sagas else []
-        )
+        has_compensation = undo is not None and bool(sagas)
+        is_rewound = bool(sagas) and sagas[-1].block.is_rewound
         try:
             call = self.replay.calls.request(
-                kind, name, arguments, line, compensates=compensates, uncompensated_in=uncompensated_in
+                kind, name, arguments, line, has_compensation=has_compensation, is_rewound=is_rewound
             )
+        except ChangedCallError as error:
+            self.diverge(error)
         except msgspec.DecodeError as error:  # The fingerprint of a recorded call has another format.
             self.execution.unwind(describe_runtime_error(error))
         # `origin` identifies the requesting branch. If that branch may be reacting to the cancellation of a step, for
         # example with a rollback, the call does not start until the step has stopped.
         call.origin = None if self.branch is None else self.branch.origin
-        # A retry uses the next two fields to decide whether a failed call can keep its ID with other arguments.
-        if sagas:
-            call.moment = self.replay.moment
-        if sagas and kind == "task":
-            find_handler = self.execution.context.find_handler
-            handler = find_handler(name, "") if find_handler else None
-            call.may_be_workflow = handler is None or handler.is_workflow
         for saga in sagas:
-            saga.block.add(call)  # A retry that runs the saga again discards these calls.
+            saga.block.calls.append(call)
+            if undo is not None:
+                saga.compensations[call] = undo
         if kind == "detached":  # Neither a saga nor a branch cancels a detached task.
             return call
-        if not compensates:  # A saga that fails cancels the calls in `started`, but must not cancel a compensation.
-            for saga in sagas:
-                saga.started.append(call)
+        for saga in sagas:
+            saga.started.append(call)
         if self.branch is not None:
             self.branch.add(call)  # If the call is part of the branch's cleanup, an ending must not cancel it.
         return call
@@ -756,7 +760,7 @@ class Body:
         """Return the `Raised` entry for a function that has failed, which says what a retry does with each call.
 
         `exception` is None if the workflow was cancelled, or if it fails without an exception, for example because its
-        result is too large. The entry also stores the state of the body's random generators (their *marks*).
+        result is too large.
 
         As a side effect, `Replay.describe_failure` removes unrecorded steps and timers from the write buffer.
         """
@@ -765,7 +769,7 @@ class Body:
         # the code first handled the errors in the chain. The replay uses both to find where the failure began.
         causes = [cause for error in chain for cause in _find_causes(error, self.replay.timers.last_expired)]
         handled_at = [vars(error)[_HANDLED_AT] for error in chain if _HANDLED_AT in vars(error)]
-        raised = self.replay.describe_failure(set(causes), handled_at, self._read_random_marks())
+        raised = self.replay.describe_failure(set(causes), handled_at)
         # `failed_calls` names the calls to blame, and is empty if no call has caused the exception. Besides the causes,
         # it has parallel calls whose errors never reached the function. `list_failed` finds these among the calls that
         # a retry repeats.
@@ -928,6 +932,7 @@ class Body:
             call = self._request(kind, name, arguments, line)
             call.handles_error = handles_error
             call.payload = payload
+            call.recipient = payload.target
             return ChildHandle(self, call, None)
 
         if self.loop is None:
@@ -985,6 +990,8 @@ class Body:
         return self._read_signal(signal, found[0])
 
     def _read_signal(self, signal: SignalDefinition, value: Any) -> Any:
+        for saga in SAGAS.get():
+            saga.block.messages.append((self.replay.calls.request_count, signal.name))
         return signal._receive(self, self.replay.messages.take(signal.name), value)
 
     def reply(self, position: int, converter: Converter, value: Any) -> None:
@@ -1095,24 +1102,18 @@ class Body:
     def enter_saga(self) -> OpenSaga:
         """Open a saga, which collects the calls and branches that the current branch and its descendants start."""
         self.check_active()
-        block = self.replay.sagas.enter(self.replay.calls.request_count)
-        # A saga that a manual retry runs again may need new random values. `sagas.enter` has then changed the
-        # workflow's random seed, which the generators behind `Context.random` and `Context.uuid` must adopt.
-        for stream in self._streams.values():
-            stream.follow_seed()
-        # Note how far each generator has advanced. If the workflow fails, `plan_rewind` uses these marks to tell
-        # whether the body has drawn random values since the saga began.
-        block.random_marks = self._read_random_marks()
-        saga = OpenSaga([], block)
-        SAGAS.set((*SAGAS.get(), saga))
+        enclosing = SAGAS.get()
+        outer_block = enclosing[-1].block if enclosing else None
+        block = self.replay.sagas.enter(LAST_SAGA.get(), outer_block, self.replay.calls.request_count)
+        saga = OpenSaga([], block, {}, {}, find_source_line())
+        SAGAS.set((*enclosing, saga))
+        LAST_SAGA.set(f"in {block.key}")
         return saga
 
-    def exit_saga(
-        self, saga: OpenSaga, starts: Sequence[Callable[[], ChildHandle]], raised: BaseException | None
-    ) -> Iterator[Trigger]:
-        """Leave a saga. After an exception, end what it has started, and run its compensations in reverse order.
+    def exit_saga(self, saga: OpenSaga, raised: BaseException | None) -> Iterator[Trigger]:
+        """Leave a saga. After an exception, end what it has started, and undo its calls in reverse order.
 
-        `starts` has a function that requests each compensation. The caller must wait for each trigger that is yielded.
+        The caller must wait for each trigger that is yielded.
         """
         SAGAS.set(tuple([each for each in SAGAS.get() if each is not saga]))
         if raised is None and self.is_active:
@@ -1120,22 +1121,39 @@ class Body:
                 self._raise_if_due()
             except (Cancelled, asyncio.CancelledError) as cancellation:
                 # The block was cancelled during a cleanup at its end, and must not count as completed.
-                yield from self.exit_saga(saga, starts, cancellation)
+                yield from self.exit_saga(saga, cancellation)
                 raise
-        # Neither an unwinding nor a restart is a failure, although both arrive as exceptions.
-        if raised is None or not self.is_active or find_restart(raised):
+        LAST_SAGA.set(f"after {saga.block.key}")
+        if not self.is_active:  # An unwinding is no failure, although it arrives as an exception.
+            return
+        # A saga whose first call fails has not shown yet whether its later calls have compensations.
+        if not saga.compensations and any(map(_has_succeeded, saga.block.list_to_undo())):
+            self.report_saga_without_compensations(saga)
+        if raised is None or find_restart(raised):
             return
         # An error caused by an object of another event loop holds the workflow, and must start no compensation.
         self.check_error(raised)
         # The request count tells a retry which later calls were only a reaction to this exception.
         vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
         yield from self._end_started_work(saga)
-        if starts:
-            self.replay.sagas.begin_compensation(saga.block, self.replay.calls.request_count)
-        for start in reversed(starts):
-            yield from self._compensate(saga, start()._call, raised)
+        self.replay.sagas.on_failed(saga.block, self.replay.calls.request_count)
+        for call in saga.block.list_to_undo():
+            if not call.is_settled:  # Otherwise, a saga inside this one has already failed.
+                call.is_settled = True
+                call.compensation = self._request_compensation(call, saga.compensations.get(call))
+                if call.compensation is not None:
+                    yield from self._compensate(saga, call.compensation, raised)
         # A cancellation that has arrived meanwhile is raised now, or it would interrupt the cleanup after the saga.
         self._check_cancellation()
+
+    def report_saga_without_compensations(self, saga: OpenSaga) -> None:
+        """Warn once for each such block in a process."""
+        file, _, line = saga.line.rpartition(":")
+        message = describe_saga_without_compensations(saga)
+        try:
+            warnings.warn_explicit(message, RuntimeWarning, file, int(line or 0), registry=_shown_warnings)
+        except RuntimeWarning as warning:  # A filter has made it an error, which must not change the workflow's path.
+            warnings.showwarning(warning, RuntimeWarning, file, int(line or 0))
 
     def _end_started_work(self, saga: OpenSaga) -> Iterator[Trigger]:
         """End the branches and calls of a failed saga, so that no compensation overtakes the call that it undoes.
@@ -1156,13 +1174,80 @@ class Body:
             call.is_read = True  # The saga has dealt with the call, so its failure is not reported as ignored.
         yield from calls
 
+    def _request_compensation(self, undone: Call, pending: PendingCompensation | None) -> Call | None:
+        """Request the compensation of a call that has ended, or return None if it gets none.
+
+        `pending` is what the current code declares. It applies only if the journal has no decision about the call, so a
+        deploy that adds, removes or replaces a compensation changes nothing that a saga has already done.
+        """
+        self.check_active()
+        replay = self.replay
+        dependencies = [replay.calls.by_id.get(each) for each in undone.dependencies]
+        is_blocked = any(each and each.record.kind == "task" and not _has_succeeded(each) for each in dependencies)
+        undone.has_not_run = is_blocked and not undone.record.round and not _has_succeeded(undone)
+        if pending is not None and (is_blocked or pending.compensation.takes_result) and not _has_succeeded(undone):
+            pending = None
+        record = replay.recorded.take_compensation(undone.id)
+        if record is None and replay.observations.find("uncompensated", undone.id):
+            return None
+        if pending is None:
+            if record is not None:
+                return replay.calls.add_compensation(record)
+            replay.observations.record(Observed("uncompensated", undone.id))
+            return None
+        handler = pending.compensation.handler
+        kind: CallKind = "step" if pending.compensation.is_step else "task"
+        if record is not None and (
+            record.call in replay.recorded.succeeded or (record.kind, record.name) != (kind, handler.name)
+        ):
+            return replay.calls.add_compensation(record)
+        with self.outside_body():
+            request = self._build_compensation(undone, pending)
+            args = normalize_request(request)["args"]
+            payload = self._build_payload(request, args, handler if kind == "step" else None, pending.variables)
+            preview = CallArguments(args, handler.converter).preview
+        if record is None:
+            call = replay.calls.request_compensation(undone, kind, handler.name, preview)
+        else:
+            call = replay.calls.add_compensation(record)
+        call.payload = payload
+        return call
+
+    def _build_compensation(self, undone: Call, pending: PendingCompensation) -> dict[str, Any]:
+        """Return the request of a compensation, with the results that it needs from the journal."""
+        compensation = pending.compensation
+
+        def load_result(call: Call) -> Any:
+            stored = None if call.outcome is None else call.outcome.result
+            return None if stored is None else self.execution.values.load(stored, compensation.handler.converter.parse)
+
+        def resolve(handle: Reference) -> Any:
+            # A step cannot receive a handle, and the history may no longer have the task of a long saga.
+            call = self.replay.calls.by_id.get(handle["$result"])
+            return load_result(call) if call is not None and call.record.kind == "task" else handle
+
+        request = {**pending.request, "args": replace_handles(pending.request["args"], resolve)}
+        return compensation.build_request(request, load_result(undone) if compensation.takes_result else None)
+
+    def _register_compensation(self, saga: OpenSaga, call: Call) -> None:
+        """Add one round of a compensation to its saga, the enclosing sagas and the running branch."""
+        # Without a payload, the journal must already have the outcome.
+        if call.payload is None and not self.replay.recorded.has_final_outcome(call):
+            problem = f"the compensation {describe_call(call.record)} has yet to finish"
+            self.diverge(DivergenceError(f"{problem}, but the code no longer declares it"))
+        for each in (*SAGAS.get(), saga):  # `SAGAS` has only the enclosing sagas now.
+            each.block.calls.append(call)
+        if self.branch is not None:
+            call.origin = self.branch.origin
+            self.branch.add(call)
+
     def _compensate(self, saga: OpenSaga, call: Call, raised: BaseException) -> Iterator[Trigger]:
         """Wait for one compensation. If it fails, wait for an operator, who has it repeated or skipped.
 
         The caller waits for each trigger that is yielded. `raised` is the exception that has ended the saga. A problem
         in `report.interventions` makes the driver hold the workflow, and the operator's release fires `replay.release`.
         """
-        saga.block.add(call)
+        self._register_compensation(saga, call)
         # A compensation that the journal does not have yet notes the exception in `cause`. If changed code has made the
         # saga fail in a replay, the call is a divergence, and `cause` explains it.
         if not self.replay.recorded.has_current_round(call):
@@ -1184,10 +1269,19 @@ class Body:
             if is_shown and self.replay.is_skip(release):
                 return
             call = self.replay.calls.repeat(call)
-            # The repeated call belongs to this saga and to the enclosing ones. `SAGAS` has only the enclosing ones now.
-            for each in (*SAGAS.get(), saga):
-                each.block.add(call)
+            self._register_compensation(saga, call)
             yield call
+
+
+def describe_saga_without_compensations(saga: OpenSaga) -> str:
+    return (
+        f"no call in the saga at {saga.line} has a compensation, so a failure undoes nothing; "
+        "declare one with `@f.compensation`, or remove the block"
+    )
+
+
+def _has_succeeded(call: Call) -> bool:
+    return call.outcome is not None and call.outcome.result is not None
 
 
 def describe_runtime_error(exception: Exception) -> Suspend:

@@ -422,7 +422,7 @@ class Branches:
             return True
         protected = _find_cleanup_work(branches)
         for call in ending.calls:
-            if call.record.kind in ("task", "step") and not call.record.compensates and call not in protected:
+            if call.record.kind in ("task", "step") and not call.record.undoes and call not in protected:
                 self.replay.calls.cancel(call)
         unprotected = [branch for branch in branches if branch not in protected]
         for branch in unprotected:

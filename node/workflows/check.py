@@ -6,7 +6,7 @@ would begin to work.
 
 import functools
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -23,15 +23,16 @@ from quorate.node.invocation.arguments import prepare_arguments
 from quorate.node.invocation.calls import copy_variables
 from quorate.node.invocation.event_loops import switch_loop
 from quorate.node.workflows.actions import Action, EndAttempt, Proceed
-from quorate.node.workflows.body import Body, ChildHandle
+from quorate.node.workflows.body import Body, ChildHandle, describe_saga_without_compensations
 from quorate.node.workflows.driver import Driver
 from quorate.node.workflows.execution import Execution
+from quorate.node.workflows.loop import OpenSaga
 from quorate.node.workflows.run import run_function
 from quorate.node.workflows.values import RecordedValues
 from quorate.scheduling.model.handler import BadArguments, Handler, SignalDefinition
 from quorate.scheduling.model.journal import CallCancelled, JournalEntry, Signalled, SignalSkipped, Suspend
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed, Returned, Succeeded
-from quorate.scheduling.workflows.calls import describe_call
+from quorate.scheduling.workflows.calls import Trigger, describe_call
 from quorate.scheduling.workflows.divergence import DivergenceError
 from quorate.scheduling.workflows.replay import Replay
 
@@ -47,6 +48,8 @@ class DryRun:
     has_accepted_arguments: bool = False
     problems: list[str] = field(default_factory=list)
     """The signals that the code skipped, and the results that it has yet to read and cannot convert."""
+    warnings: list[str] = field(default_factory=list)
+    """The sagas without compensations, and the calls of open sagas whose compensations were added or removed."""
     cancelled: list[str] = field(default_factory=list)
     """The children that the code cancelled, although the journal does not have that."""
     signals: dict[str, list[SignalDefinition]] = field(default_factory=dict)
@@ -103,6 +106,7 @@ class _DryBody(Body):
         self._run = run
         self._handles = weakref.WeakValueDictionary[str, ChildHandle]()
         """The handles by call ID. They are held weakly, because the function cannot read one that it has dropped."""
+        self._open_sagas: list[OpenSaga] = []
 
     def prepare(self, *args: Any, **kwargs: Any) -> Callable[[], Any]:
         """Prepare a call as usual, and keep its handle for `read_ahead`."""
@@ -110,8 +114,7 @@ class _DryBody(Body):
 
         def start_and_note() -> Any:
             handle = start()
-            # The function can never read the result of a compensation, because only the saga receives its handle.
-            if isinstance(handle, ChildHandle) and not handle._call.record.compensates:
+            if isinstance(handle, ChildHandle):
                 self._handles[handle.id] = handle
             return handle
 
@@ -121,11 +124,31 @@ class _DryBody(Body):
         self._run.signals[signal.name] = [signal]
         return super()._has_unread(signal)
 
+    def enter_saga(self) -> OpenSaga:
+        self._open_sagas.append(saga := super().enter_saga())
+        return saga
+
+    def exit_saga(self, saga: OpenSaga, raised: BaseException | None) -> Iterator[Trigger]:
+        yield from super().exit_saga(saga, raised)
+        self._open_sagas = [each for each in self._open_sagas if each is not saga]
+
+    def report_saga_without_compensations(self, saga: OpenSaga) -> None:
+        self._run.warnings.append(describe_saga_without_compensations(saga))
+
+    def _note_changed_compensations(self) -> None:
+        for saga in self._open_sagas:
+            for call in saga.block.list_to_undo():
+                was_declared = call.record.has_compensation
+                if not call.is_settled and was_declared != (call in saga.compensations):
+                    change = "no longer undoes" if was_declared else "now undoes"
+                    self._run.warnings.append(f"if its saga fails, the local code {change} {call.record.name}")
+
     def read_ahead(self) -> None:
         """Read the recorded results and errors of the handles that the function still has, as it may do later.
 
         A result that does not convert is noted as a problem. An error whose class has changed ends the run as diverged.
         """
+        self._note_changed_compensations()
         for handle in list(self._handles.values()):
             call = handle._call
             if call.outcome is not None and call.outcome.error is not None:

@@ -18,7 +18,8 @@ import traceback
 import warnings
 import weakref
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable
+from collections.abc import AsyncGenerator, Callable, Collection, Generator, Iterable, Mapping
+from random import Random
 from types import FrameType
 from typing import Any, NamedTuple, NoReturn, cast
 
@@ -28,6 +29,7 @@ from quorate.node.workflows.deadlocks import WaitWatch, track_primitives
 from quorate.node.workflows.source_lines import find_package, is_application
 from quorate.node.workflows.unwinding import Unwind, release_frames
 from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.compensations import SagaCompensation
 from quorate.scheduling.workflows.replay import Replay
 from quorate.scheduling.workflows.rewind import SagaBlock
 
@@ -38,16 +40,31 @@ _IO_EVENTS = _NETWORK_EVENTS | {"subprocess.Popen", "os.system", "quorate.client
 _IO_ADVICE = "because every replay would repeat it; move it into a @quorate.step or a task"
 
 
+class PendingCompensation(NamedTuple):
+    """What a saga needs to undo a call."""
+
+    compensation: SagaCompensation
+    request: Mapping[str, Any]
+    variables: contextvars.Context
+    """The request and the context variables are those of the undone call."""
+
+
 class OpenSaga(NamedTuple):
     """A saga block that the code has not left yet."""
 
     started: list[Any]
     """The calls and the asyncio tasks that must end before the saga compensates."""
     block: SagaBlock
+    compensations: dict[Call, PendingCompensation]
+    generators: dict[str, Random]
+    """The random generators that the block has used so far, by kind."""
+    line: str
 
 
 SAGAS = contextvars.ContextVar[tuple[OpenSaga, ...]]("quorate_sagas", default=())
 """The sagas around the running code, outermost first. A branch inherits those of its creator."""
+LAST_SAGA = contextvars.ContextVar[str]("quorate_last_saga", default="")
+"""Names the saga that the running branch, or its creator, has last entered or left. See `Sagas.enter`."""
 
 log = logging.getLogger("quorate.worker")
 

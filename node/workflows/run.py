@@ -264,10 +264,14 @@ def _conclude(body: Body, context: Context, value: Any, exception: BaseException
         if error is not None and not is_cancellation:
             log_failure(context, error, exception)  # The cleanup has raised an error other than the cancellation.
         return (yield from _accept_cancellation(body))
-    if exception is not None and (restart := find_restart(exception)):
-        return (yield from _restart(body, context, restart.arguments))
-    if error is not None:
+    restart = None if exception is None else find_restart(exception)
+    if error is not None and restart is None:
         return (yield from _fail(body, context, error, exception))
+    if body.replay.recorded.kept.expected:
+        with body.outside_body():  # This holds a retried workflow that has omitted a kept call.
+            body.replay.recorded.kept.check_complete()
+    if restart is not None:
+        return (yield from _restart(body, context, restart.arguments))
     return (yield from _succeed(body, context, value))
 
 

@@ -33,6 +33,7 @@ class StepRun:
         self.context = workflow.for_step(
             call.id, payload.handler.name, payload.args, len(call.tries) + 1, timeout_ms, has_retry_left=has_retry_left
         )
+        self.context.undoes = call.record.undoes or None
         self.task: asyncio.Task[AttemptOutcome] | None = None
         """The asyncio task of an async step, while it runs."""
         self.timeout: Failed | None = None

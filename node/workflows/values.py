@@ -13,8 +13,7 @@ import contextlib
 import logging
 import sys
 from collections.abc import Callable, Sequence
-from random import Random
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -369,53 +368,6 @@ class RecordedValues:
         """Return a record with JSON data as its value. Large data goes into blobs."""
         stored, _ = self._dump(form, sys.maxsize)
         return replace(source, value=stored)
-
-
-class RandomStream:
-    """A generator that repeats its values in every replay, and detects that new code has shifted them."""
-
-    def __init__(self, replay: Replay, kind: Literal["random", "uuid"]) -> None:
-        self.generator = Random(replay.sagas.random_seed + kind.encode())
-        self._seed = replay.sagas.random_seed
-        """The seed in use, by which `follow_seed` notices that a manual retry has changed it."""
-        self._replay = replay
-        self._kind = kind
-        self._mark = self.read_mark()
-        """The generator's position at the latest `check`."""
-
-    def follow_seed(self) -> None:
-        """Begin a new sequence if a retry has changed the seed. The body may hold `generator`, so reseed it."""
-        if self._seed != self._replay.sagas.random_seed:
-            self._seed = self._replay.sagas.random_seed
-            self.generator.seed(self._seed + self._kind.encode())
-
-    def read_mark(self) -> bytes:
-        """Identify how far the generator has advanced, by a word of its current block and the position in it."""
-        state = self.generator.getstate()[1]
-        return b"[%d,%d]" % (state[0], state[-1])
-
-    def check(self) -> None:
-        """Record the generator's position (its *mark*) when the body waits, or compare it with the journal's record.
-
-        A different position raises `DivergenceError`, because the body no longer gets the values of earlier attempts.
-        If the body has not used the generator since the last check, nothing happens.
-        """
-        mark = self.read_mark()
-        if mark == self._mark:
-            return
-        self._mark = mark
-        # The record is named after the current moment, so that a replay finds it at the same wait.
-        cursor, events_since_entry = self._replay.moment
-        observed = Observed(self._kind, f"{cursor}.{events_since_entry}", mark)
-        recorded = self._replay.observations.find(observed.kind, observed.name)
-        if not recorded:
-            self._replay.observations.record(observed)
-        elif msgspec.json.decode(recorded[0].value or b"null") != msgspec.json.decode(mark):
-            use = "`uuid()`" if self._kind == "uuid" else "`random`"
-            raise DivergenceError(
-                f"the code uses {use} more or less often than before {self._replay.calls.describe_last_request()}, "
-                "which changes the values that it gets"
-            )
 
 
 def _identify_types(source: Observed) -> Observed:

@@ -127,6 +127,8 @@ class BulkRequest(
         reason: Cancellation reason, for the `cancel` action.
         accept: For the `ready` action, the step or task whose other arguments the diverged workflows accept. Tasks that
             are held for another reason are then left alone, and those that have no call of that name are rejected.
+        skip: For the `ready` action, whether the workflows whose retry has changed or omitted a kept call forget that
+            call. Tasks that are held for another reason, such as a failed compensation, are then left alone.
         from_: For the `retry` action, where the workflows continue, as in a single retry. The JSON field is `from`.
     """
 
@@ -139,6 +141,7 @@ class BulkRequest(
     priority: Annotated[int, Meta(ge=-100, le=100)] | None = None
     reason: Annotated[str, Meta(max_length=200, description="at most 200 characters")] = ""
     accept: HandlerName | None = None
+    skip: bool = False
     from_: RetryFrom | None = None
 
 
@@ -225,11 +228,13 @@ class RetryGroupInfo(msgspec.Struct):
         count: Number of tasks.
         effect: What the retry would do, such as "continue at `ship`".
         needs: The value of `from` without which the action leaves these workflows. Null if it retries them.
+        effect_from_start: If `needs` is `failure`, what the other choice would do.
     """
 
     count: int
     effect: str
     needs: RetryFrom | None = None
+    effect_from_start: str | None = None
 
 
 class BulkPreviewInfo(msgspec.Struct):

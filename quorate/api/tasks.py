@@ -294,7 +294,8 @@ class ReadyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
 
     Attributes:
         not_before: Earliest start time.
-        skip: Whether a workflow omits the compensation that has failed, instead of running it again.
+        skip: Whether a workflow omits the compensation that has failed, instead of running it again. If a retry has
+            changed or omitted a kept call, the workflow forgets that call, and a changed one runs with a new ID.
         accept: The name of a step or task. A diverged workflow then continues although it now passes other arguments to
             the calls of that name which it has recorded. A name that it has not called is rejected.
     """
@@ -528,6 +529,8 @@ class WorkflowInfo(msgspec.Struct):
         is_waiting: Whether the workflow is `scheduled` or `blocked` because it waits for a timer, a signal or a child.
         retry_effect: What a retry of the failed workflow would do, such as "continue at `ship`".
         retry_needs: The value of `from` that this retry needs, or null if it is safe without a choice.
+        retry_effect_from_start: If `retry_needs` is `failure`, what the other choice would do.
+        has_changed_call: Whether the workflow is held as `diverged` because its retry has changed or omitted a call.
     """
 
     waiting_for: str | None = None
@@ -543,6 +546,8 @@ class WorkflowInfo(msgspec.Struct):
     is_waiting: bool = False
     retry_effect: str | None = None
     retry_needs: RetryFrom | None = None
+    retry_effect_from_start: str | None = None
+    has_changed_call: bool = False
 
 
 class TaskInfo(msgspec.Struct):
@@ -598,6 +603,7 @@ class TaskInfo(msgspec.Struct):
         parent: ID of the task that created this task. Null if there is none, or if the caller may not read it.
         root: ID of the ancestor that has no parent itself. Null if there is none, or if the caller may not read it.
         workflow: The wait, journal and progress of a workflow. Null for other tasks.
+        undoes: If a saga runs the task as a compensation, the ID of the call that it undoes.
         has_recorded_arguments: Whether a workflow has produced the arguments, by a call or a restart. The task is then
             held instead of failed if its handler no longer accepts them.
         cause: The call that made a workflow fail. If that was a child workflow, this is the call that made it fail.
@@ -659,6 +665,7 @@ class TaskInfo(msgspec.Struct):
     root: str | None = None
     workflow: WorkflowInfo | None = None
     has_recorded_arguments: bool = False
+    undoes: str | None = None
     cause: FailedCallInfo | None = None
     warnings: tuple[str, ...] = ()
     failed_workflow: str | None = None

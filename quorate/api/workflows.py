@@ -71,13 +71,15 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
             `find` is the lookup of another workflow by its key, and `send` is a signal to one.
             In an `observed` entry, what the workflow saw: an `argument`, the `defaults` of its parameters, a `result`,
             a `signal`, the `types` in such a value, values of `random` or `uuid`, a `difference` in arguments that
-            an operator has accepted, or the `message` of an error that the cluster has detected.
+            an operator has accepted, the `message` of an error that the cluster has detected, or a call that a failed
+            saga has left `uncompensated`.
         name: Name of the handler, step, patch or signal, or the subject of an `observed` entry.
         is_workflow: Whether the handler of a child or detached task is a workflow.
         arguments: The call's JSON arguments. After 80 bytes, they are shortened and end with `...`.
         line: The place of the call in the workflow's code, as `file:line`.
         due: When a timer fires.
-        compensates: Whether the call is a compensation of a saga.
+        undoes: For a compensation, the ID of the call that it undoes.
+        has_compensation: Whether the call was made in a saga, and its handler had a compensation.
         round: How often the call was made before an operator retried it.
         fingerprint: What a replay compares with the arguments of its call.
         outcome: How a child task, or one try of an inline step, ended.
@@ -103,15 +105,17 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         reason: The reason for the cancellation request.
         restarts: How often the workflow has restarted since that request.
         stack: Where the workflow or its step was when the attempt timed out.
-        skip: Whether the operator who released the workflow skipped its failed compensation.
+        skip: Whether the operator who released the workflow skipped its failed compensation or its kept call.
+        hold: Why the released workflow was held. With `changed_call`, a retry had changed or omitted a kept call.
         accept: The step or task whose other arguments the operator accepted.
         child: The child of the workflow that has sent a signal, itself or through a descendant.
         repeated: The calls that a retry of the failed workflow makes again with the same IDs.
         discarded: The calls that the retry forgets. If the code makes them again, they get new IDs.
         unordered: The other calls after the retry's point. The code may make them in another order, or not at all.
         replies: The `number` of each update that was answered after that point.
-        reseeded_saga: The number of the saga from whose start the retry has new random values, or 0.
-        uncompensated: The `repeated` calls at the end of a saga, each with its saga's number. Arguments may change.
+        watched: The calls that the retry keeps or repeats, and that the code must not change or omit.
+        reopened: The calls of the failed sagas that were not undone.
+        reseeded_sagas: The keys of the sagas that have new random values in the retry.
         error_type: The type of the error with which the function ended, or "" after a cancellation.
         seed: The bytes that determine the IDs of the calls and the random values.
         limits: The journal's limits in entries and bytes when it started.
@@ -128,7 +132,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     arguments: str = ""
     line: str = ""
     due: datetime | None = None
-    compensates: bool = False
+    undoes: str = ""
+    has_compensation: bool = False
     round: int = 0
     fingerprint: str = ""
     outcome: Literal["succeeded", "failed", "cancelled"] | None = None
@@ -153,13 +158,15 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     stack: str = ""
     skip: bool = False
     accept: str = ""
+    hold: str = ""
     child: str = ""
     repeated: tuple[str, ...] = ()
     discarded: tuple[str, ...] = ()
     unordered: tuple[str, ...] = ()
     replies: tuple[int, ...] = ()
-    reseeded_saga: int = 0
-    uncompensated: tuple[tuple[str, int], ...] = ()
+    watched: tuple[str, ...] = ()
+    reopened: tuple[str, ...] = ()
+    reseeded_sagas: tuple[str, ...] = ()
     error_type: str = ""
     seed: bytes | None = None
     limits: tuple[int, int] | None = None

@@ -73,6 +73,9 @@ class Converter:
         TypeError: A required parameter or the result has a type that cannot be converted.
     """
 
+    compensation: Any = None
+    """The handler's `SagaCompensation`, if any. It is here because a task request carries only the converter."""
+
     def __init__(
         self,
         name: str,

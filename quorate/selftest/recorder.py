@@ -266,7 +266,7 @@ def _require_success(outcome: AttemptOutcome | None) -> Succeeded:
 def _list_replayed_fields(event: JournalEvent) -> list[Any]:
     match event:
         case Called():
-            flags = [event.compensates, event.has_typed_result]
+            flags = [event.undoes, event.has_typed_result]
             return [event.call, event.kind, event.name, event.due_ms, event.fingerprint, *flags]
         case Ended(error=error) if error is not None:
             return [event.call, error.type, error.message, error.kinds, error.attributes]

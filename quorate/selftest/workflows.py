@@ -69,6 +69,28 @@ async def note_async(value: Any) -> Any:
     return value
 
 
+@step
+def reserve(value: Any) -> Any:
+    return value
+
+
+@reserve.compensation
+@step
+def release(value: Any) -> Any:
+    return value
+
+
+@task("sample.book")
+def book(value: Any) -> Any:
+    return value
+
+
+@book.compensation_with_result
+@task("sample.cancel")
+def cancel(booking: Any, value: Any) -> Any:
+    return [booking, value]
+
+
 @step(retry=Retry(max=1))
 def succeed_on_retry() -> None:
     if current().attempt == 1:
@@ -101,12 +123,12 @@ def draw_values() -> None:
 
 @workflow("sample.saga")
 def compensate() -> None:
-    with contextlib.suppress(ValueError), saga() as undo:
-        undo(note, "first")
-        with saga() as inner:
-            inner(echo, "committed")
-        undo(echo, "second")
-        undo(note, "third")
+    with contextlib.suppress(ValueError), saga():
+        reserve("first")
+        with saga():
+            book(current().uuid())
+        book("second")
+        reserve(current().random.random())
         failing = decline.submit()
         echo.options(delay=60).submit("unfinished")
         failing.result()
@@ -165,9 +187,9 @@ async def run_races() -> None:
 @workflow("sample.async_saga")
 async def compensate_async() -> None:
     with contextlib.suppress(ValueError):
-        async with saga() as undo:
-            undo(note_async, "first")
-            undo(echo, "second")
+        async with saga():
+            reserve("first")
+            await book.submit("second")
             await asyncio.gather(_run_branch("a", 60), decline.submit(), _run_branch("b", 60))
 
 
@@ -190,7 +212,17 @@ def _declare_conversions(group: str, samples: Samples) -> TaskFunction[[], None]
 
 
 _CONVERSIONS = {group: _declare_conversions(group, samples) for group, samples in list_groups().items()}
-HANDLERS: list[TaskFunction[..., Any]] = [echo, count, price, decline, make_calls, draw_values, compensate]
+HANDLERS: list[TaskFunction[..., Any]] = [
+    echo,
+    count,
+    price,
+    decline,
+    book,
+    cancel,
+    make_calls,
+    draw_values,
+    compensate,
+]
 HANDLERS += [read_messages, run_branches, run_races, compensate_async, *_CONVERSIONS.values()]
 
 

@@ -24,7 +24,6 @@ from quorate.netsim.world.cluster import SimProcess, WorkflowWorkersFactory
 from quorate.netsim.world.workers import HANDLER
 from quorate.netsim.world.workflows import (
     ASYNC_WORKFLOW,
-    BEFORE_SAGA,
     DIVERGED_INDEX,
     PUBLISHED,
     PUBLISHED_GROUP,
@@ -110,28 +109,54 @@ def _find_duration_s(run_s: float) -> float:
     return run_s if context.current().attempt == 1 else 0.0
 
 
-@workflows.step(retry=STEP_RETRY)
-def work(label: str, action: str, run_s: float, is_large: bool) -> StepResult:
+def _work(label: str, action: str, run_s: float, is_large: bool) -> StepResult:
     result = _begin_step(label, action, is_large)
     context.current().sleep(_find_duration_s(run_s))
     return result
 
 
-@workflows.step(retry=STEP_RETRY)
-async def work_async(label: str, action: str, run_s: float, is_large: bool) -> StepResult:
+async def _work_async(label: str, action: str, run_s: float, is_large: bool) -> StepResult:
     result = _begin_step(label, action, is_large)
     await asyncio.sleep(_find_duration_s(run_s))
     return result
 
 
-@workflows.step(retry=STEP_RETRY)
-def fail_once(label: str) -> StepResult:
-    """A compensation that succeeds only after an operator has made it run again."""
-    is_first = all(step.label != label for step in _CHANNEL.get().log.steps)
-    result = _begin_step(label, "undo", is_large=False)
-    if is_first:
+work = workflows.step("work", retry=STEP_RETRY)(_work)
+work_async = workflows.step("work_async", retry=STEP_RETRY)(_work_async)
+irreversible = workflows.step("irreversible", retry=STEP_RETRY)(_work)
+irreversible_async = workflows.step("irreversible_async", retry=STEP_RETRY)(_work_async)
+
+
+def _begin_compensation(undone_label: str) -> None:
+    """Record the start of a compensation. With `needs_operator`, the last one of a saga fails when it first runs."""
+    log = _CHANNEL.get().log
+    label = UNDO_STEP + undone_label
+    is_first_run = all(step.label != label for step in log.steps)
+    _begin_step(label, "undo", is_large=False)
+    if is_first_run and any(each.script.needs_operator and label in each.compensations[:1] for each in log.executions):
         raise PermissionError("injected by scenario")
-    return result
+
+
+@work.compensation
+@workflows.step(retry=STEP_RETRY)
+def undo_work(label: str, action: str, run_s: float, is_large: bool) -> None:  # noqa: ARG001
+    _begin_compensation(label)
+    context.current().sleep(_find_duration_s(run_s))
+
+
+@work_async.compensation
+@workflows.step(retry=STEP_RETRY)
+async def undo_work_async(label: str, action: str, run_s: float, is_large: bool) -> None:  # noqa: ARG001
+    _begin_compensation(label)
+    await asyncio.sleep(_find_duration_s(run_s))
+
+
+@workflows.step(retry=STEP_RETRY)
+def undo_child(*_args: Any, **_kwargs: Any) -> None:
+    """Undo a child task or workflow, whose arguments do not include its label."""
+    undone = context.current().undoes
+    children = (item for execution in _CHANNEL.get().log.executions for item in execution.children.items())
+    _begin_compensation(next(label for label, child in children if child == undone))
 
 
 @workflows.step(retry=STEP_RETRY)
@@ -143,12 +168,6 @@ def fail_always() -> None:
 def lose_response(label: str, _earlier_result: int) -> None:
     _begin_step(label, "step", is_large=False)
     raise SimulatedError("injected by scenario")
-
-
-@workflows.step(retry=STEP_RETRY)
-def undo_step(label: str) -> StepResult:
-    """A compensation that receives an argument of its call, from which a retry can tell what it has undone."""
-    return _begin_step(UNDO_STEP + label, "undo", is_large=False)
 
 
 # --- Workflows ---
@@ -167,6 +186,8 @@ class _Performer:
         self.execution = self._channel.begin_execution(self._context.task, script)
         self.index = script.start
         self._last_step_number = 0
+        self._has_undone_predecessor = False
+        """Whether an earlier action has made a call that a failure undoes."""
         self._note_attempt()
 
     def _note_attempt(self) -> int:
@@ -192,28 +213,22 @@ class _Performer:
             raise RuntimeError("the changed code has failed")
         work("changed", "step", 0.0, False)
 
-    def run_step_before_saga(self) -> None:
-        if "early_step" in self.script.actions[self.index :]:
-            self.run_changed_code()
-            self.see_step(work(*self.describe_step("step", BEFORE_SAGA)), BEFORE_SAGA)
-
-    def iterate(self, undo: workflows.Saga | None) -> Iterator[WorkflowAction]:
-        """Yield each action after registering its compensation. Perform those that do not wait."""
+    def iterate(self) -> Iterator[WorkflowAction]:
+        """Yield each action, except for those that both kinds of workflow perform alike."""
         for self.index in range(self.script.start, len(self.script.actions)):  # noqa: B020 - the label needs it
             self._channel.log.reach(self.execution.task, self.index)
             self._publish()
+            self._has_undone_predecessor = bool(self.execution.compensations)
             action = self.script.actions[self.index]
             if action == "restart":
                 self._restart()
             if action == "lose_response":
                 lose_response(self.label + UNCOMPENSATED, 0 if self.index % 2 else self._last_step_number)
-            if undo is not None:
-                self._register_compensation(undo, action)
             if action in ("spawn", "ignore"):
                 self.submit(action)
             elif action == "raise":
                 fail_always()
-            elif action != "early_step":
+            else:
                 yield action
 
     def _publish(self) -> None:
@@ -230,16 +245,14 @@ class _Performer:
             self._context.progress(self.index)
             self.execution.published = self.index
 
-    def _register_compensation(self, undo: workflows.Saga, action: WorkflowAction) -> None:
-        label = UNDO_STEP + self.label
-        if action == "early_step":
-            label += BEFORE_SAGA
-            undo(undo_step, self.label + BEFORE_SAGA)
-        elif self.script.needs_operator and not self.execution.compensations:
-            undo(fail_once, label)
-        else:
-            undo(work_async if self._is_async else work, label, "undo", self.script.run_s, False)
-        self.execution.compensations.append(label)
+    def _expect_compensation(self, suffix: str) -> None:
+        if self.script.is_saga:
+            self.execution.compensations.append(UNDO_STEP + self.label + suffix)
+
+    def _note_kept(self, suffix: str = "") -> None:
+        """Note a message or an uncompensated result, which a retry keeps although it may depend on an undone call."""
+        if self._has_undone_predecessor:
+            self.execution.kept.append(self.label + suffix)
 
     def _restart(self) -> NoReturn:
         signals_read = self.script.signals_read + len(self.execution.signals)
@@ -247,7 +260,9 @@ class _Performer:
         workflows.restart(replace(self.script, start=self.index + 1, signals_read=signals_read), self._token, data)
 
     def describe_step(self, action: WorkflowAction, suffix: str = "") -> tuple[str, str, float, bool]:
-        """Return the arguments of a step."""
+        """Return the arguments of a step that the caller requests at once."""
+        if action != "parallel":
+            self._expect_compensation(suffix)
         return self.label + suffix, action, self.script.run_s, self._is_large
 
     def submit(self, action: WorkflowAction, suffix: str = "") -> Any:
@@ -275,6 +290,7 @@ class _Performer:
             stalls = 2 if action == "child" and script.changed_at > 0 else 0
             handle = simulated_task.submit(run_s=run_s, failures=int(action in ("fail", "ignore")), stalls=stalls)
         self.execution.children[self.label + suffix] = handle.id
+        self._expect_compensation(suffix)
         return handle
 
     def _see(self, label: str, run: tuple[int, int] | None = None, value: int | None = None) -> None:
@@ -286,6 +302,8 @@ class _Performer:
         self._see(self.label + suffix, (result.fence, result.number), self._token.value)
         self.execution.results[self.label + suffix] = self._channel.log.steps[result.number - 1].call
         self._last_step_number = result.number
+        if self.script.actions[self.index] == "parallel":
+            self._note_kept(suffix)
         if result.staged:
             self.execution.staged.append(TaskId(result.staged))
 
@@ -295,10 +313,12 @@ class _Performer:
 
     def see_signal(self, value: int) -> None:
         self.execution.signals.append(value)
+        self._note_kept()
         self._see(self.label, value=value)
 
     def serve(self, request: workflows.UpdateRequest[int, str], *, runs_step: bool = False) -> None:
         self.execution.served[self.index] = request.value
+        self._note_kept()
         self._see(self.label, value=request.value)
         if runs_step:
             self.see_step(work(*self.describe_step("handle", READ_STEP)), READ_STEP)
@@ -328,10 +348,9 @@ class _Performer:
 @workflows.workflow(SYNC_WORKFLOW)
 def run_script(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
     performer = _Performer(script, token, data, is_async=False)
-    performer.run_step_before_saga()
-    with performer.reporting_errors(), workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
+    with performer.reporting_errors(), workflows.saga() if script.is_saga else contextlib.nullcontext():
         performer.run_changed_code()
-        for action in performer.iterate(undo):
+        for action in performer.iterate():
             _perform(performer, action)
     return performer.finish()
 
@@ -361,7 +380,7 @@ def _perform(performer: _Performer, action: WorkflowAction) -> None:
         _race(performer)
     elif action == "parallel":
         handles = {suffix: performer.submit("child", suffix) for suffix in "ab"}
-        performer.see_step(work(*performer.describe_step(action)))
+        performer.see_step(irreversible(*performer.describe_step(action)))
         for suffix, handle in handles.items():
             performer.see_child(handle.result(), suffix)
     else:
@@ -404,11 +423,10 @@ def _race(performer: _Performer) -> None:
 @workflows.workflow(ASYNC_WORKFLOW)
 async def run_script_async(script: WorkflowScript, token: Token, data: bytes = b"") -> dict[str, int]:
     performer = _Performer(script, token, data, is_async=True)
-    performer.run_step_before_saga()
     with performer.reporting_errors():
-        async with workflows.saga() if script.is_saga else contextlib.nullcontext() as undo:
+        async with workflows.saga() if script.is_saga else contextlib.nullcontext():
             performer.run_changed_code()
-            for action in performer.iterate(undo):
+            for action in performer.iterate():
                 await _perform_async(performer, action)
     return performer.finish()
 
@@ -447,7 +465,8 @@ async def _perform_async(performer: _Performer, action: WorkflowAction) -> None:
 
 
 async def _await_step(performer: _Performer, action: WorkflowAction, suffix: str = "") -> None:
-    performer.see_step(await work_async(*performer.describe_step(action, suffix)), suffix)
+    step = irreversible_async if action == "parallel" else work_async
+    performer.see_step(await step(*performer.describe_step(action, suffix)), suffix)
 
 
 async def _await_child(performer: _Performer, action: WorkflowAction) -> None:
@@ -484,6 +503,10 @@ async def _race_async(performer: _Performer) -> None:
         else:
             performer.see_child(await child)
     child.cancel()
+
+
+for _child in (simulated_task, run_script, run_script_async):
+    _child.compensation(undo_child)
 
 
 # --- Workers ---

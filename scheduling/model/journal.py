@@ -5,7 +5,7 @@ may erase the values of the signals that it passes on.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -32,10 +32,13 @@ Text = Annotated[str, msgspec.Meta(max_length=TEXT_MAX)]
 SignalNames = Annotated[tuple[Text, ...], msgspec.Meta(max_length=MAX_REPORTED_SIGNALS)]
 CallKind = Literal["task", "detached", "step", "timer", "signal", "find", "send"]
 ObservedKind = Literal[
-    "argument", "defaults", "result", "signal", "types", "random", "uuid", "difference", "message", "encoding"
-]
+    "argument", "defaults", "result", "signal", "types", "random", "uuid", "difference", "message", "encoding",
+    "uncompensated",
+]  # fmt: skip
 UpdateState = Literal["pending", "replied", "rejected", "unread", "unanswered"]
-Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention", "deadlocked"]
+Hold = Literal["", "diverged", "value_lost", "journal_full", "needs_intervention", "deadlocked", "changed_call"]
+CHANGED_CALL: Final = "changed_call"
+"""The hold of a retried workflow that changes or omits a kept call. Its task has the `reason` "diverged"."""
 STEP_START_SLACK_MS = 1_000
 """A step that starts this soon after a write needs no further one, because the attempt's timeout has a margin."""
 
@@ -73,18 +76,21 @@ class Called(_Event, frozen=True, tag="called"):
     """The place in the workflow's code, as `file:line`."""
     due_ms: Ms = 0
     """The Unix time at which a timer fires."""
-    compensates: bool = False
+    undoes: Text = ""
+    """For a compensation, the ID of the call that it undoes."""
     round: Count = 0
     """The number of times that this call was made before an operator retried it."""
     fingerprint: Annotated[str, msgspec.Meta(max_length=FINGERPRINT_MAX)] = ""
     """What a replay compares with its arguments, as JSON. See `scheduling.workflows.arguments`."""
     has_typed_result: bool = False
     """Whether the handler had a return annotation without which the JSON form of its result loses its type."""
+    has_compensation: bool = False
+    """Whether the call was made in a saga, and its handler had a compensation. Only the check of a deploy reads it."""
 
     @property
     def can_take_effect(self) -> bool:
         """Whether the call can change something outside the workflow, other than by undoing an earlier call."""
-        return self.kind not in ("timer", "signal", "find") and not self.compensates
+        return self.kind not in ("timer", "signal", "find") and not self.undoes
 
 
 class Ended(_Event, frozen=True, tag="ended"):
@@ -103,7 +109,7 @@ class Ended(_Event, frozen=True, tag="ended"):
     rejection: Literal["", "invalid", "limit"] = ""
     """Why the child was not created, or "" if it was."""
     has_completed_calls: bool = False
-    """Whether a child workflow without a result has made calls that may have taken effect and were not undone."""
+    """Whether a child workflow without a result has read a signal, or has made a call that was not undone."""
 
 
 class CallCancelled(_Event, frozen=True, tag="call_cancelled"):
@@ -177,10 +183,11 @@ class Observed(_Event, frozen=True, tag="observed"):
     | `result` | The ID of the call | The result with the defaults of new fields |
     | `types` | One of these kinds and its name | The types in the value that only its annotation gives |
     | `defaults` | Empty | The defaults of the workflow's omitted parameters, by name |
-    | `random`, `uuid` | `Replay.moment` | How far the generator had advanced |
+    | `random`, `uuid` | `Replay.moment` | How far the generators that the code has just used had advanced |
     | `difference` | The ID of the call | The fingerprint of other arguments, which an operator has accepted |
     | `message` | The position of a call's `Ended` entry | The wording of its coded error, which a release may change |
     | `encoding` | A number, a handler and a parameter | An argument of a call, as the application has encoded it |
+    | `uncompensated` | The ID of a call that a failed saga has passed without a compensation | None |
     """
 
     kind: ObservedKind
@@ -210,11 +217,14 @@ class TimedOut(_Event, frozen=True, tag="timed_out"):
 
 
 class Released(_Event, frozen=True, tag="released"):
-    """An operator made the held workflow ready. With `skip`, a compensation that has failed is omitted."""
+    """An operator made the held workflow ready."""
 
     skip: bool = False
+    """Whether to omit the compensation that has failed or, after `CHANGED_CALL`, to forget the kept call."""
     accept: Text = ""
     """The name of a step or task whose recorded calls now match calls with other arguments."""
+    hold: Hold = ""
+    """Why the workflow was held."""
 
 
 class Raised(_Event, frozen=True, tag="raised"):
@@ -228,15 +238,17 @@ class Raised(_Event, frozen=True, tag="raised"):
     """The other calls after the retry point. The code may now request them later, or not at all."""
     replies: tuple[Count, ...] = ()
     """The positions of the updates that were answered after that point. These replies stand, whatever the code does."""
-    reseeded_saga: Count = 0
-    """The number of the saga from whose start a retry has new random values, or 0."""
+    watched: tuple[TaskId, ...] = ()
+    """The kept and repeated calls that a saga's new results may affect. See `scheduling.workflows.kept_calls`."""
+    reopened: tuple[TaskId, ...] = ()
+    """The calls of the failed sagas that were not undone. If a saga fails again, it decides anew how to undo them."""
+    reseeded_sagas: tuple[Text, ...] = ()
+    """The keys of the sagas that have new random values in a retry."""
     point: RetryPoint = RetryPoint()
     error_type: Text = ""
     """The type of the error, or "" after a cancellation. An attempt that fails with another was interrupted."""
     failed_calls: FailedCalls = ()
     """The calls that led to the error, including those that child workflows have made."""
-    uncompensated: tuple[tuple[TaskId, Count], ...] = ()
-    """The `repeated` calls at the end of a saga, each with the saga's number. Their arguments may change in a retry."""
 
 
 class Retried(_Event, frozen=True, tag="retried"):

@@ -1,7 +1,7 @@
 """Decides whether the manual retry of a workflow is safe, and describes what it would do.
 
 Invariant: without the operator's choice, a retry repeats no successful call that was not undone, and it overlooks no
-call that the workflow has made after its error, nor a compensation that may have undone a call before its saga.
+call that the workflow has made after its error, nor a result or message that may depend on an undone call.
 """
 
 from collections.abc import Iterable
@@ -32,22 +32,23 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     call: CallName = ""
     """The first call that a saga has undone or that has failed, or "" if there is none."""
     repeats: CallNames = ()
-    """The calls that may have taken effect, were not undone, and run again in a retry from the failure."""
+    """The child workflows that a retry from the failure starts again, or whose risks the caller may not see."""
     after_error: CallNames = ()
     """The calls and replies that followed the error, other than compensations."""
     completed: CallNames = ()
-    """All calls that may have taken effect and were not undone. A retry from the start repeats them."""
-    maybe_undone: CallNames = ()
-    """The calls before a saga that one of its compensations may have undone. A retry from the failure skips them."""
-    undone_by: CallNames = ()
-    """The compensations that have run, if `maybe_undone` has a call. They let an operator recognize a refund."""
+    """The calls that may have taken effect, were not undone, and run again in a retry from the start."""
+    kept: CallNames = ()
+    """The successful calls and the messages that follow an undone call in its saga, and were not undone themselves.
+
+    It also has the calls whose compensations were skipped. A retry from the failure keeps all of them.
+    """
     expired: CallNames = ()
     """The child workflows that must start again, because the history no longer has their journals."""
 
     @property
     def is_safe(self) -> bool:
         """Whether a retry from the failure needs no choice."""
-        return not (self.after_error or self.repeats or self.maybe_undone or self.expired)
+        return not (self.after_error or self.repeats or self.kept or self.expired)
 
     def including(self, child: "RetryPoint") -> "RetryPoint":
         """Add the risks of a child workflow that the retry continues."""
@@ -55,8 +56,7 @@ class RetryPoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
             self,
             repeats=select_names(self.repeats + child.repeats),
             after_error=select_names(self.after_error + child.after_error),
-            maybe_undone=select_names(self.maybe_undone + child.maybe_undone),
-            undone_by=select_names(self.undone_by + child.undone_by),
+            kept=select_names(self.kept + child.kept),
             expired=select_names(self.expired + child.expired),
         )
 
@@ -66,6 +66,8 @@ class RetryEffect(NamedTuple):
     """Continues the sentence "The retry would", as in "continue at `ship`"."""
     needs: RetryFrom | None = None
     """The choice that the operator must make first, if any. The description is then that of this choice."""
+    from_start: str | None = None
+    """If the retry needs the choice "failure", the description of the other choice."""
 
 
 def select_names(names: Iterable[str]) -> CallNames:
@@ -83,23 +85,27 @@ def assess_retry(point: RetryPoint, obstacle: Obstacle, choice: RetryFrom | None
     """Return what the retry of a workflow would do, and whether the operator's `choice` allows that."""
     needs = find_needed_choice(point, obstacle, choice)
     if obstacle or choice == "start":
-        description = "start again"
-        if obstacle:
-            description += f", because {OBSTACLE_DESCRIPTIONS[obstacle]}"
-        if point.completed:
-            description += f", and repeat {_join(point.completed)}"
-        return RetryEffect(description, needs)
+        return RetryEffect(_describe_start(point, obstacle), needs)
 
     description = f"continue at `{point.call}`" if point.call else "find no failed call to repeat, and replay the code"
-    if point.maybe_undone:
-        description += f" without repeating {_join(point.maybe_undone)}, which {_join(point.undone_by)} may have undone"
     if point.after_error:
         description += f", although {_join(point.after_error)} ran after the error"
+    if point.kept:
+        description += f", and keep {_join(point.kept)}, which the saga has not undone"
     if point.repeats:
         description += f", and repeat {_join(point.repeats)}, which may not have been undone"
     if point.expired:
         description += f", and repeat all of {_join(point.expired)}, whose journal has expired"
-    return RetryEffect(description, needs)
+    return RetryEffect(description, needs, _describe_start(point, obstacle) if needs else None)
+
+
+def _describe_start(point: RetryPoint, obstacle: Obstacle) -> str:
+    description = "start again"
+    if obstacle:
+        description += f", because {OBSTACLE_DESCRIPTIONS[obstacle]}"
+    if point.completed:
+        description += f", and repeat {_join(point.completed)}"
+    return description
 
 
 def _join(names: CallNames) -> str:

@@ -242,6 +242,8 @@ class TaskRuntime(msgspec.Struct, omit_defaults=True, gc=False, forbid_unknown_f
     # The task as the child of a workflow.
     inherits_priority: bool = False
     """Whether the task's priority follows that of its workflow."""
+    undoes: str = ""
+    """`Called.undoes`, if the task is a compensation."""
     failed_while_awaited: bool = False
     """Whether the task has failed while a workflow waited for it, so that the workflow may have acted on the error."""
     is_ignored: bool = False

@@ -493,6 +493,8 @@ class Attempt(msgspec.Struct, frozen=True):
     """Task defaults that a worker has read during an attempt with the same value are still current."""
     published_moments: dict[str, Moment] | None = None
     """For a workflow, the moment at which it set each of its published values."""
+    undoes: str = ""
+    """For a compensation, the ID of the call that it undoes."""
     task_priority: int = 0
     """The priority of the task, without a promotion. The calls of a workflow inherit it."""
     has_retry_left: bool = False

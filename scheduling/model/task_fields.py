@@ -96,6 +96,7 @@ def copy_runtime_for_retry(runtime: TaskRuntime) -> TaskRuntime:
         own_options=runtime.own_options,
         workflow_role=runtime.workflow_role,
         inherits_priority=runtime.inherits_priority,
+        undoes=runtime.undoes,
         # What the attempts have shown.
         plans=runtime.plans,
         group_size=runtime.group_size,

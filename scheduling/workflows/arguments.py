@@ -20,7 +20,7 @@ import msgspec
 
 from quorate.conversion.codec import Codec
 from quorate.conversion.converter import POSITIONAL_KEY, Converter, split_arguments
-from quorate.conversion.plain import ConversionError, decode_exact
+from quorate.conversion.plain import ConversionError
 from quorate.conversion.restoration import RecordTraits, normalize, remove_keys, restoring
 from quorate.scheduling.model.journal import FINGERPRINT_MAX
 from quorate.scheduling.model.types import TaskId
@@ -353,26 +353,6 @@ class FingerprintIndex:
             return None
         _, oldest_call = min(candidates)
         return oldest_call
-
-
-def list_argument_digests(fingerprint: str) -> set[str]:
-    """Return the digests of a recorded call's arguments, without those of values that identify nothing."""
-    digests = _decode_fingerprint(fingerprint or "[]").digests.values()
-    return set(digests) - {_digest(value) for value in (None, True, False, "", 0)}
-
-
-def list_result_digests(result: bytes) -> set[str]:
-    """Return the digests that a JSON result, or one of its fields or items, would have as an argument.
-
-    A rewind uses them to find the calls whose results a saga may have passed to its compensations.
-    """
-    value = normalize(decode_exact(result))
-    values = [value]
-    if type(value) is dict:
-        values += value.values()
-    elif type(value) is list:
-        values += value
-    return set(map(_digest, values))
 
 
 def _digest(data: Any) -> str:

@@ -68,10 +68,14 @@ class Call(Trigger):
     """The branch that has requested the call, in an async function."""
     handles_error: bool = False
     """Whether the code has made the call while it handled an exception, as in an `except` or `finally` block."""
-    moment: tuple[int, int] | None = None
-    """For a call in a saga, the `Replay.moment` of its request."""
-    may_be_workflow: bool = False
-    """For a child in a saga, whether its handler is a workflow or is unknown to this worker."""
+    recipient: str = ""
+    """For a signal to another workflow, the ID or address of that workflow."""
+    is_settled: bool = False
+    """Whether a failed saga has decided how to undo the call, so that an enclosing saga must not undo it again."""
+    compensation: "Call | None" = None
+    """The compensation that this saga has requested."""
+    has_not_run: bool = False
+    """Whether this saga has found that the call never started, because one of its dependencies has no result."""
 
     @property
     def id(self) -> TaskId:

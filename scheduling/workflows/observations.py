@@ -3,9 +3,10 @@
 Invariant: a decision applies to the whole replay, wherever its entry is in the journal.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from quorate.scheduling.model.journal import (
+    CHANGED_CALL,
     TEXT_MAX,
     Called,
     JournalEvent,
@@ -55,7 +56,7 @@ class Observations:
             case SignalSkipped():
                 self.has_progress = True
                 self.skipped_signals.add(event.position)
-            case Released() if event.accept:
+            case Released() if event.accept and event.hold != CHANGED_CALL:  # `KeptCalls` applies the others.
                 self.accepted_names.add(event.accept)
             # Forget how far the random generators had advanced. The failed run may have used random values in a cleanup
             # that the retry omits, and the difference must not be reported as a divergence.
@@ -69,6 +70,10 @@ class Observations:
     def find(self, kind: ObservedKind, name: str) -> Sequence[Observed]:
         """Return the records of one value, oldest first."""
         return self._records.get((kind, name), ())
+
+    def forget(self, kind: ObservedKind, names: Iterable[str]) -> None:
+        for name in names:
+            self._records.pop((kind, name), None)
 
     def record(self, observed: Observed) -> None:
         self._add(observed)

@@ -4,7 +4,7 @@ Invariants:
 - The state covers every loaded entry, whether or not the code has seen it. The code must therefore learn of an outcome
   only through `RequestedCalls`.
 - A request matches the oldest unmatched record with its kind, name and arguments, whatever the position of that record.
-  Without one, it may match a failed call at the end of its saga (`take_uncompensated`).
+- A compensation matches the record that undoes the same call, whatever its name and arguments are.
 - Each record is matched at most once.
 """
 
@@ -17,7 +17,10 @@ from quorate.scheduling.model.journal import Called, CallKind, Ended, Observed, 
 from quorate.scheduling.model.types import TaskId
 from quorate.scheduling.workflows.arguments import CallArguments, FingerprintIndex
 from quorate.scheduling.workflows.calls import Call
+from quorate.scheduling.workflows.kept_calls import KeptCalls
 from quorate.scheduling.workflows.observations import Observations
+
+_COMPENSATION = "compensation"
 
 
 class RecordedCalls:
@@ -34,7 +37,10 @@ class RecordedCalls:
         self._last_rounds: dict[TaskId, int] = {}
         """The highest `Called.round` of each call that has ever been recorded."""
         self._unmatched: defaultdict[tuple[str, str], dict[TaskId, Called]] = defaultdict(dict)
-        """The records that the code has not requested yet, by kind and name, oldest first."""
+        """The records that the code has not requested yet, by kind and name, oldest first.
+
+        A compensation is listed under `_COMPENSATION` and the ID of the call that it undoes.
+        """
         self._indexes: dict[tuple[str, str], FingerprintIndex] = {}
         """An index of `_unmatched`, for the names whose calls the code has not repeated in the recorded order."""
         self._partly_completed: set[TaskId] = set()
@@ -45,8 +51,9 @@ class RecordedCalls:
         """The calls that have a `CallCancelled` entry. A retry removes those that it repeats."""
         self._unordered: set[TaskId] = set()
         """The calls after the retry point that were not discarded. The code may request them later, or never."""
-        self._uncompensated: dict[TaskId, int] = {}
-        """The items of `Raised.uncompensated` whose next round is not recorded yet."""
+        self._ended_rounds: dict[TaskId, int] = {}
+        """The highest round of each call that has a final outcome."""
+        self.kept = KeptCalls()
 
     # --- Loading ---
 
@@ -55,15 +62,13 @@ class RecordedCalls:
 
         `is_requested` means that the running code has already requested the call, and is reading its own record back.
         Any other record waits for a matching request. If a call has several rounds, its first record is the one that
-        waits, unless a retry has allowed other arguments.
+        waits.
         """
         self._last_rounds[record.call] = record.round
-        if record.call in self._uncompensated:
-            del self._uncompensated[record.call]
-            self._unmatched[record.kind, record.name].pop(record.call, None)
         if not is_requested:
-            self._unmatched[record.kind, record.name].setdefault(record.call, record)
-            self._indexes.pop((record.kind, record.name), None)  # It lacks this record, and is rebuilt on demand.
+            group = (_COMPENSATION, record.undoes) if record.undoes else (record.kind, record.name)
+            self._unmatched[group].setdefault(record.call, record)
+            self._indexes.pop(group, None)  # It lacks this record, and is rebuilt on demand.
         if record.kind == "task":
             self.unfinished_children.add(record.call)
 
@@ -74,6 +79,8 @@ class RecordedCalls:
         outcome replaces the rejection.
         """
         self.unfinished_children.discard(outcome.call)
+        if outcome.retry_ms is None:
+            self._ended_rounds[outcome.call] = self._last_rounds.get(outcome.call, 0)
         if outcome.result is not None:
             self.succeeded.add(outcome.call)
         elif outcome.has_completed_calls:
@@ -96,7 +103,6 @@ class RecordedCalls:
         """
         self.discarded.update(raised.discarded)
         self._unordered.update(raised.unordered)
-        self._uncompensated.update(raised.uncompensated)
         # The children that have no outcome are repeated too, even if `raised` does not list them. A child that was
         # still running at the failure may have succeeded since, and then it keeps its result.
         repeated = self.unfinished_children.union(raised.repeated) - self.succeeded - self.discarded
@@ -125,6 +131,14 @@ class RecordedCalls:
     def has_any_round(self, call: Call) -> bool:
         return call.id in self._last_rounds
 
+    def has_final_outcome(self, call: Call) -> bool:
+        """Return whether the journal has the end of the round of a call that the code is now requesting."""
+        return call.record.round <= self._ended_rounds.get(call.id, -1)
+
+    def list_records(self) -> list[Called]:
+        """List the records that the code has not requested yet."""
+        return [record for records in self._unmatched.values() for record in records.values()]
+
     def find_effective(self) -> set[TaskId]:
         """Return the calls that may have changed something outside the workflow, apart from detached tasks."""
         return self.succeeded | self._partly_completed | self.unfinished_children
@@ -138,30 +152,36 @@ class RecordedCalls:
         """Return whether the journal has a call that a request would match."""
         return any(self._find_match(kind, name, arguments) for kind in ("step", "task", "detached", "send"))
 
-    def take_match(self, kind: CallKind, name: str, arguments: CallArguments) -> Called | None:
+    def take_match(
+        self, kind: CallKind, name: str, arguments: CallArguments, *, is_rewound: bool = False
+    ) -> Called | None:
         """Remove and return the record of a request, or return None if the call is new.
 
         An operator who releases a diverged workflow can accept a name, so that its calls match with any arguments. If
         the request matches only for that reason, the fingerprint of its new arguments is added to the journal.
+
+        Raises:
+            ChangedCallError: The request may be a call that a retry has kept, but has other arguments.
         """
         record = self._find_match(kind, name, arguments)
+        is_accepted = name in self._observations.accepted_names
+        if (group := (kind, name)) in self.kept.expected:
+            if call := self.kept.find_accepted(group, arguments, record, is_rewound=is_rewound):
+                record = self._unmatched[group][call]
+                is_accepted = True
+            self.kept.on_requested(group, record)
         if record is None:
             return None
-        del self._unmatched[kind, name][record.call]
-        if name in self._observations.accepted_names and not self._has_arguments(record, arguments):
-            # The operator's acceptance ends with the next recorded call, but later replays must still match this one.
+        del self._unmatched[group][record.call]
+        if is_accepted and not self._has_arguments(record, arguments):
+            # The operator's acceptance does not last, but later replays must still match this call.
             self._observations.record(Observed("difference", record.call, arguments.fingerprint.encode()))
+            return replace(record, arguments=arguments.preview)  # A further round shows what it really passes.
         return record
 
-    def take_uncompensated(
-        self, kind: CallKind, name: str, arguments: CallArguments, sagas: Collection[int]
-    ) -> Called | None:
-        """Remove the oldest failed call of this name that ended one of `sagas`, and return it with new arguments."""
-        unmatched = self._unmatched[kind, name]
-        oldest = next((call for call in unmatched if self._uncompensated.get(call) in sagas), None)
-        if oldest is None:
-            return None
-        return replace(unmatched.pop(oldest), arguments=arguments.preview, fingerprint=arguments.fingerprint)
+    def take_compensation(self, undone: TaskId) -> Called | None:
+        """Remove and return the record of the compensation of a call, or return None if the journal has none."""
+        return next(iter(self._unmatched.pop((_COMPENSATION, undone), {}).values()), None)
 
     def take_timer(self, call: TaskId) -> Called | None:
         """Remove and return the record of a requested timer, or return None if the timer is new.

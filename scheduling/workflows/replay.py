@@ -12,12 +12,13 @@ Invariants:
 """
 
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from functools import partial
 
 from msgspec.msgpack import encode
 
 from quorate.scheduling.model.journal import (
+    CHANGED_CALL,
     CallCancelled,
     Called,
     CancelRequested,
@@ -120,6 +121,8 @@ class Replay:
                     # The code must repeat its answer to an update, as it must repeat a call.
                     self._requests_end = len(self.entries)
                     self.messages.load_reply(event)
+                case Released() if event.hold == CHANGED_CALL:
+                    self.recorded.kept.load_release(event)
                 case Retried():
                     self._rewind(entry.at_ms)
                 case Signalled() if event.backlog_number:
@@ -154,9 +157,13 @@ class Replay:
         A retry always causes a replay, so the code has not started yet.
         """
         # A workflow that the cluster has ended, for example by a forced cancellation, has no `Raised` entry.
-        failure = find_failure(self.entries[:-1]) or JournalEntry(retried_ms, Raised())
+        recorded_failure = find_failure(self.entries[:-1])
+        failure = recorded_failure or JournalEntry(retried_ms, Raised())
         raised = failure.event
         assert isinstance(raised, Raised)
+        if recorded_failure is not None:  # Otherwise, the code continues where it was, and so does an earlier retry.
+            self.recorded.kept.rewind(raised, self.recorded.list_records())
+        self.observations.forget("uncompensated", raised.reopened)
         self.sagas.rewind(raised)
         self.timers.rewind(self.entries, retried_ms)
         repeated = self.recorded.rewind(raised, resume_timer=partial(self.timers.resume, failed_ms=failure.at_ms))
@@ -320,7 +327,7 @@ class Replay:
         the trigger that this entry has fired, so `release.position` is just after the entry.
         """
         event = self.entries[release.position - 1].event
-        return isinstance(event, Released) and event.skip
+        return isinstance(event, Released) and event.skip and event.hold != CHANGED_CALL
 
     def measure_use(self) -> float:
         """Return the fraction of the journal's limits that the delivered entries use, which every replay agrees on.
@@ -410,9 +417,7 @@ class Replay:
 
     # --- Failing ---
 
-    def describe_failure(
-        self, causes: Collection[TaskId], handled_at: Iterable[int], random_marks: Mapping[str, bytes]
-    ) -> Raised:
+    def describe_failure(self, causes: Collection[TaskId], handled_at: Iterable[int]) -> Raised:
         """Return the `Raised` entry that tells a manual retry what to do with each call of the failed code.
 
         The main task is to find `error_at`, the request count at which the failure began. The retry repeats a failed
@@ -420,7 +425,7 @@ class Replay:
         failed, because the code has recovered from it and the later calls depend on that.
 
         `causes` are the calls whose errors have led to the exception. `handled_at` has the request counts at which the
-        code began to handle the exception, or one in its chain. `random_marks` has the state of each random generator.
+        code began to handle the exception, or one in its chain.
 
         As a side effect, the steps and timers that the journal does not have yet are removed from the write buffer.
         """
@@ -439,7 +444,7 @@ class Replay:
         # and the retry repeats call 3. If it has made call 4, the maximum is 4, and call 3 stays failed. Compensations
         # are not progress, because a saga runs them on its way out with the error. Counting them would make the saga's
         # failure look recovered from, and the retry would not run the saga again.
-        progress = [call.number for call in started if not call.record.compensates]
+        progress = [call.number for call in started if not call.record.undoes]
         progress += [answer.number for answer in self.messages.answers.values()]
         causes_seen_at = [call.observed_at for call in calls if call.id in causes]
         # The failure began at the earliest of these: the last progress, the handling of the exception, the first sight
@@ -451,9 +456,9 @@ class Replay:
                 succeeded=self.recorded.succeeded,
                 may_have_effect=self.recorded.find_effective() | detached,
                 answers=self.messages.answers,
-                compensated=self.sagas.compensated,
+                failed_sagas=self.sagas.failed,
                 causes=causes,
                 error_at=min([count for count in candidates if count is not None]),
-                random_marks=random_marks,
+                omitted=[record.call for record in self.recorded.kept.list_omitted()],
             )
         )

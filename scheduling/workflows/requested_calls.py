@@ -73,18 +73,19 @@ class RequestedCalls:
         arguments: CallArguments,
         line: str = "",
         *,
-        compensates: bool = False,
-        uncompensated_in: Collection[int] = (),
+        has_compensation: bool = False,
+        is_rewound: bool = False,
     ) -> Call:
         """Return the recorded call with this name and these arguments, or queue a new one.
 
         `line` is the place in the current code. It replaces the recorded one, which a deploy may have moved.
-        `uncompensated_in` has the numbers of the open sagas that have registered no compensation for this call.
+        `is_rewound` is `SagaBlock.is_rewound` of the innermost saga.
+
+        Raises:
+            ChangedCallError: The request may be a call that a retry has kept, but has other arguments.
         """
         line = line[-TEXT_MAX:]
-        record = self._recorded.take_match(kind, name, arguments)
-        if record is None and uncompensated_in and not compensates:
-            record = self._recorded.take_uncompensated(kind, name, arguments, uncompensated_in)
+        record = self._recorded.take_match(kind, name, arguments, is_rewound=is_rewound)
         if record is not None:
             return self._add(Call(replace(record, line=line)))
         reserved = self._recorded.list_unmatched(kind, name)  # A later request may match these, and needs their IDs.
@@ -94,11 +95,19 @@ class RequestedCalls:
             name[:TEXT_MAX],
             arguments.preview,
             line,
-            compensates=compensates,
             fingerprint=arguments.fingerprint,
             has_typed_result=arguments.has_typed_result,
+            has_compensation=has_compensation,
         )
         return self._add(Call(record, arguments=arguments))
+
+    def request_compensation(self, undone: Call, kind: CallKind, name: str, preview: str) -> Call:
+        """Queue a compensation that the journal does not have. `preview` is the beginning of its arguments."""
+        call_id = self._derive_id(f"compensation/{undone.id}/{name}")
+        return self.add_compensation(Called(call_id, kind, name, preview, undone.record.line, undoes=undone.id))
+
+    def add_compensation(self, record: Called) -> Call:
+        return self._add(Call(record, is_read=True))  # The saga reads the outcome.
 
     def start_timer(self, due_ms: int, line: str = "") -> Call:
         """Request a timer. `line` is the place of the request in the workflow's code, as `file:line`.
@@ -233,7 +242,7 @@ class RequestedCalls:
         if outcome.retry_ms is None:
             call.outcome = outcome
             # Free the payload, except that of a compensation, which an operator can have repeated if it has failed.
-            if not call.record.compensates:
+            if not call.record.undoes:
                 call.payload = None
             call.fire(position)
             return

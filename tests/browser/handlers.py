@@ -39,6 +39,11 @@ def split(text: str) -> None:
     quorate.current().submit("builtin.echo", text=text)
 
 
+@quorate.step("shop.collect")
+def collect(order: int) -> None: ...
+
+
+@collect.compensation
 @quorate.task("shop.refund")
 def refund(order: int) -> None:
     raise quorate.Fail(f"the account of order {order} is closed")
@@ -53,8 +58,8 @@ def label(text: str) -> str:
 @quorate.workflow("shop.fulfil")
 def fulfil(order: int, text: str = "") -> None:
     label(text)
-    with quorate.saga() as undo:
-        undo(refund, order)
+    with quorate.saga():
+        collect(order)
         quorate.current().progress(1, 4, "Labelled")
         if not quorate.Signal("approval", bool).get(timeout=3 * 86_400):
             raise quorate.Fail("rejected")

@@ -70,9 +70,10 @@ def test_operator_repeats_and_skips_a_failed_compensation(page: Page, cluster: S
     page.get_by_role("button", name="Repeat compensation").click()
     expect(page.locator("#calls tr", has_text="repeated")).to_contain_text("is closed")
     confirm(page, "Skip compensation")
-    expect(page.locator(".workflow-status")).to_contain_text("A retry would continue")
+    expect(page.locator(".workflow-status")).to_contain_text("which the saga has not undone")
+    expect(page.get_by_role("button", name="Retry from the start")).to_be_visible()
     failed_url = page.url
-    page.get_by_role("button", name="Retry", exact=True).click()
+    confirm(page, "Retry from the failure")
     # The workflow receives the refusal again, and its new compensation fails too.
     expect(page.locator(".workflow-status")).to_contain_text("the account of order 1 is closed")
     assert page.url == failed_url

@@ -53,8 +53,8 @@ def test_retry_repeats_the_saga_with_a_new_key_and_keeps_the_approval(
     (project / "ship.down").unlink()
     cluster.retry(handle.id)
     assert handle.result() == "shipped"
-    assert [line.split()[0] for line in lines] == ["charge", "recall", "refund", "charge", "ship", "notify"]
-    assert lines[0] != lines[3]
+    assert [line.split()[0] for line in lines] == ["charge", "refund", "charge", "ship", "notify"]
+    assert lines[0] != lines[2]
 
 
 def test_new_call_needs_the_guard(project: Path, cluster: Cluster) -> None:

@@ -11,7 +11,7 @@ from fractions import Fraction
 from typing import Any
 
 import quorate
-from quorate.selftest.workflows import PAYMENT, decline, echo, note
+from quorate.selftest.workflows import PAYMENT, echo, note, reserve
 
 DAY_S = 86_400
 outages: set[str] = set()
@@ -71,14 +71,27 @@ def sleeping(ticket: Ticket, restarts: int) -> None:
 @quorate.workflow("frozen.retried")
 def retried() -> None:
     quorate.sleep(10)
-    call_service()
+    with quorate.saga():
+        reserve(quorate.current().uuid())
+        call_service()
+
+
+@quorate.step
+def pay() -> None:
+    pass
+
+
+@pay.compensation
+@quorate.task("frozen.refund")
+def refund() -> None:
+    raise ValueError("declined")
 
 
 @quorate.workflow("frozen.cancelled")
 def cancelled() -> None:
-    with quorate.saga() as undo:
-        undo(note, "undone")
-        undo(decline)
+    with quorate.saga():
+        reserve("undone")
+        pay()
         PAYMENT.get()
 
 

@@ -12,10 +12,10 @@ import pytest
 
 from quorate.conversion import extensions, untyped
 from quorate.node.handlers import builtin_workflows
-from quorate.node.workflows import values
-from quorate.node.workflows.body import Body
+from quorate.node.workflows import random_values
 from quorate.scheduling.model.journal import Called, CallKind, JournalEvent, Observed, ObservedKind
 from quorate.scheduling.workflows.arguments import CallArguments
+from quorate.scheduling.workflows.rewind import SagaBlock
 from quorate.selftest import digests
 from tests.formats import journals
 
@@ -63,17 +63,15 @@ def test_new_recording_replays(tmp_path: Path) -> None:
     assert journals.find_problems(journals.read(tmp_path / journals.NAME)) == {}
 
 
-def reverse_compensations(
-    body: Body, started: Any, starts: Any, raised: Any, exit_saga: Callable[..., Any] = Body.exit_saga
-) -> Any:
-    return exit_saga(body, started, starts[::-1], raised)
+def reverse_compensations(block: SagaBlock, list_to_undo: Callable[..., Any] = SagaBlock.list_to_undo) -> Any:
+    return list_to_undo(block)[::-1]
 
 
 CHANGES = {
     "encoding of pydantic": (extensions, "_sort_sets", lambda _value, _data: None, "sample.pydantic"),
     "encoding of collections": (untyped, "sorted", lambda items, key: sorted(items, key=key)[::-1], "sample.calls"),
-    "order of compensations": (Body, "exit_saga", reverse_compensations, "sample.saga"),
-    "random values": (values, "Random", lambda seed: Random(seed + b"/"), "sample.random"),
+    "order of compensations": (SagaBlock, "list_to_undo", reverse_compensations, "sample.saga"),
+    "random values": (random_values, "Random", lambda seed: Random(seed + b"/"), "sample.random"),
     "builtin.batch": (builtin_workflows, "BATCH_TASKS", 400, "builtin.worker_pool"),
     "builtin.worker_pool": (builtin_workflows, "POOL_WORKERS", 2, "builtin.worker_pool"),
 }

@@ -50,6 +50,7 @@ def book(order: Order, paid: Payment) -> Payment:
     return paid
 
 
+@reserve.compensation
 @quorate.task("deployed.refund")
 def refund(order: Order) -> None: ...
 
@@ -58,8 +59,7 @@ def refund(order: Order) -> None: ...
 def tab(order: Order) -> float:
     """Book payments until one is 0, and return their sum."""
     total = 0.0
-    with quorate.saga() as undo:
-        undo(refund, order)
+    with quorate.saga():
         reserved = reserve(order)
         while (paid := payment.get()).cents:
             total += book(order, paid).cents

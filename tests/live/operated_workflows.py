@@ -21,6 +21,11 @@ def echo(value: str) -> str:
     return value
 
 
+@quorate.step("operated.pay")
+def pay(allowed: str) -> None: ...
+
+
+@pay.compensation
 @quorate.task("operated.refund")
 def refund(allowed: str) -> None:
     if not Path(allowed).exists():
@@ -78,8 +83,8 @@ def talk(rounds: int) -> None:
 
 @quorate.workflow("operated.book")
 def book(allowed: str) -> None:
-    with quorate.saga() as undo:
-        undo(refund, allowed)
+    with quorate.saga():
+        pay(allowed)
         approval.get()
 
 

@@ -129,6 +129,7 @@ class OutageDrill:
         assert preview.matched == sum([group.count for group in preview.groups]) == count, preview
         for group in preview.groups:
             self._report(f"{group.count:9} would {group.effect}{' (needs a choice)' if group.needs else ''}")
+            assert bool(group.effect_from_start) == bool(group.needs), group
         body = json.dumps({"action": "retry", "filter": {"error": "ConnectionError"}}).encode()
         url = f"{self.cluster.url(self.cluster.ids[0])}/v1/tasks/bulk"
         with urllib.request.urlopen(urllib.request.Request(url, body, {"Content-Type": "application/json"})) as lines:
@@ -144,10 +145,9 @@ class OutageDrill:
     def repair_with_choice(self) -> None:
         """Continue the workflows that the default retry has left, because they need a choice."""
         left = Counter(task.handler for task in self.client.tasks(open_failures=True))
-        # A parallel branch can make its next call while the saga of the other one compensates. A saga that is
-        # cancelled before its first call has succeeded may have compensated for the other branch's earlier call.
-        branches = {shop.failing_saga_in_branch.name, shop.cancelled_saga_in_branch.name}
-        assert set(left) <= {shop.call_after_error.name, *branches}, left
+        # A parallel branch can make its next call while the saga of the other one compensates.
+        expected = {shop.call_after_error.name, shop.approval_in_saga.name, shop.failing_saga_in_branch.name}
+        assert set(left) <= expected, left
         assert left[shop.call_after_error.name] == sum([account == "delayed" for _, account in self._expected]), left
         report = self.client.bulk.retry(from_="failure", error="ConnectionError")
         assert report.matched == report.done == left.total(), report
@@ -159,6 +159,7 @@ class OutageDrill:
         page.get_by_role("link", name=f"Failed {count:,}").click()
         page.get_by_role("button", name="Retry all matching").click()
         page.get_by_text("although report_delay ran after the error").wait_for()
+        page.get_by_role("button", name="Preview a retry from the start").wait_for()
         page.get_by_role("button", name="Preview a retry from the failure").click()
         page.get_by_role("button", name=f"Retry {count:,} tasks").click()
         self.report(f"the dashboard says {page.locator('#notice').inner_text()!r}")

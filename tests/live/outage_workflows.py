@@ -46,6 +46,7 @@ def charge(order: int) -> None:
     _book(order, "charged", 1)
 
 
+@charge.compensation
 @quorate.step
 def refund(order: int) -> None:
     _book(order, "charged", -1)
@@ -56,6 +57,7 @@ def reserve(order: int) -> None:
     _book(order, "reserved", 1)
 
 
+@reserve.compensation
 @quorate.task("outage.release")
 def release(order: int) -> None:
     _book(order, "reserved", -1)
@@ -103,8 +105,7 @@ def large(order: int) -> None:
 
 
 def _sell_or_refund(order: int) -> None:
-    with quorate.saga() as undo:
-        undo(refund, order)
+    with quorate.saga():
         charge(order)
         ship(order)
 
@@ -115,8 +116,7 @@ def saga(order: int) -> None:
 
 
 def _reserve_and_ship(order: int) -> None:
-    with quorate.saga() as undo:
-        undo(release, order)
+    with quorate.saga():
         reserve(order)
         ship(order)
 
@@ -144,8 +144,7 @@ def approval_before_saga(order: int, by_update: bool) -> None:
 
 @quorate.workflow("outage.approval_in_saga")
 def approval_in_saga(order: int, by_update: bool) -> None:
-    with quorate.saga() as undo:
-        undo(refund, order)
+    with quorate.saga():
         charge(order)
         ship(_await_approval(by_update))
 
@@ -173,8 +172,7 @@ async def branches(order: int) -> None:
 @quorate.workflow("outage.failing_saga_in_branch")
 async def failing_saga_in_branch(order: int) -> None:
     async def deliver() -> None:
-        async with quorate.saga() as undo:
-            undo(release, order)
+        async with quorate.saga():
             await reserve.submit(order)
             await ship.submit(order)
 
@@ -186,8 +184,7 @@ async def cancelled_saga_in_branch(order: int) -> None:
     shipped = asyncio.Event()
 
     async def hold_stock() -> None:
-        async with quorate.saga() as undo:
-            undo(release, order)
+        async with quorate.saga():
             await reserve.submit(order)
             await shipped.wait()
 

@@ -41,10 +41,15 @@ async def run_in_thread(path: str, how: str) -> None:
         await asyncio.to_thread(migrate, path, 2)
 
 
+@run_in_thread.compensation
+@quorate.step
+def undo(path: str, how: str) -> None:
+    note(path, "undo")
+
+
 @quorate.workflow("threaded.saga", throttle={"running": 1})
 async def with_saga(path: str, how: str) -> None:
-    async with quorate.saga() as undo:
-        undo(record, path, "undo")
+    async with quorate.saga():
         await run_in_thread(path, how)
 
 

@@ -82,14 +82,6 @@ RETRIED_SAGA = one_workflow(
         retries=(WorkflowRetry(), WorkflowRetry(0.3, choice="failure"), WorkflowRetry(failures=2, choice="start")),
     ),
 )
-UNDONE_BEFORE_SAGA = one_workflow(
-    "a saga that has undone an earlier step is retried without a choice, and then with one",
-    WorkflowParams(
-        actions=("early_step", "step", "fail"),
-        is_saga=True,
-        retries=(WorkflowRetry(), WorkflowRetry(1.0, choice="failure")),
-    ),
-)
 LOST_RESPONSE = one_workflow(
     "a saga is retried after its last step, which has no compensation, has taken effect and failed",
     WorkflowParams(actions=("step", "lose_response"), is_saga=True, retries=(WorkflowRetry(),)),
@@ -117,8 +109,8 @@ CANCELLED_SAGA = one_workflow(
     WorkflowParams(actions=("step", "spawn", "spawn", "hang"), is_saga=True, run_s=0.5, stop="cancel", stop_s=1.0),
 )
 EVICTED_SAGA = replace(
-    one_workflow("a sleeping saga is evicted", WorkflowParams(actions=("sleep",), is_saga=True, run_s=1.0)),
-    faults=(Fault(at=2.5, do="evict"),),
+    one_workflow("a sleeping saga is evicted", WorkflowParams(actions=("step", "sleep"), is_saga=True, run_s=1.0)),
+    faults=(Fault(at=3.5, do="evict"),),
 )
 SPAWNS = replace(
     one_workflow(

@@ -55,6 +55,35 @@ quorate.current().submit(charge.options(timeout=timedelta(1)), "o-1", 3)
 quorate.current().submit(charge, "o-1", "bad")  # wrong
 quorate.current().submit_detached(charge.options(priority=1), "o-1")  # wrong
 
+@charge.compensation
+@quorate.step
+async def void(order: str, cents: int) -> None: ...
+
+@fetch.compensation_with_result
+@quorate.task
+def discard(page: bytes, order: str) -> None: ...
+
+discard.submit(b"", "o-1")
+
+@charge.compensation  # wrong
+@quorate.task
+def lacks_parameter(order: str) -> None: ...
+
+@fetch.compensation  # wrong
+@quorate.step
+def renames_parameter(number: str) -> None: ...
+
+@fetch.compensation_with_result  # wrong
+@quorate.task
+def takes_other_result(page: str, order: str) -> None: ...
+
+@charge.compensation_with_result  # wrong
+@quorate.step
+def lacks_result(order: str, cents: int) -> None: ...
+
+@fetch.compensation  # wrong
+def is_not_decorated(order: str) -> None: ...
+
 async def main() -> None:
     twin = quorate.AsyncClient()
     reveal_type(await (await twin.submit(charge, "o-1", 1)).result())

@@ -28,7 +28,7 @@ SMALL = {
     "skipped_for",
 }
 """These fields hold a few names, IDs or short texts, so the limit on the number of tasks bounds their total."""
-NOT_LIVE = {"after", "retry", "result", "error", "timeline", "failure_handler", "retry_outlook"}
+NOT_LIVE = {"after", "retry", "result", "error", "timeline", "failure_handler", "retry_outlook", "undoes"}
 """These fields can be large, but until the task ends, they are empty or have a limit of their own."""
 SHOWN_TO_CALLERS = {
     *("id", "seq", "handler", "namespace", "queue", "priority", "not_before_ms", "deadline_ms", "timeout_ms", "after"),
@@ -41,7 +41,7 @@ KEPT_BY_RETRY = {
     *SHOWN_TO_SUBMITTERS,
     *("digest", "lineage", "types_digest", "timeline", "event_count", "delay", "own_options", "workflow_role"),
     *("inherits_priority", "plans", "group_size", "was_retried", "has_journal", "variants", "published", "inherited"),
-    *("is_ignored", "is_needed_for_retry", "successor_seq", "skipped_for"),
+    *("is_ignored", "is_needed_for_retry", "successor_seq", "skipped_for", "undoes"),
 }
 
 

@@ -15,6 +15,12 @@ pytestmark = pytest.mark.quorate(peers=1)
 go = quorate.Signal("go", str)
 
 
+@quorate.step
+def begin(label: str) -> None:
+    pass
+
+
+@begin.compensation
 @quorate.task("order.note")
 def note(label: str) -> None:
     pass
@@ -82,8 +88,8 @@ def test_every_kind_of_call_inherits_unless_it_or_its_handler_sets_its_own(clust
         note.options(queue="default")("own queue")
         ordinary("declared")
         entity.options(unique_key="shared").signal_with_start(go, "signal with start")
-        with quorate.saga() as undo:
-            undo(note, "compensation")
+        with quorate.saga():
+            begin("compensation")
             raise ValueError
 
     cluster.register(calls)

@@ -10,7 +10,7 @@ import pytest
 
 import quorate
 from quorate.testing import Cluster
-from tests.workflows.test_scenarios import HOUR, Outside, Style, approval, inline, style, work, work_async
+from tests.workflows.test_scenarios import HOUR, Outside, Style, approval, inline, owe, style, work, work_async
 
 pytestmark = pytest.mark.exhaustive
 
@@ -30,9 +30,9 @@ def start(request: pytest.FixtureRequest, cluster: Cluster) -> Any:
 
 
 async def book(name: str, seconds: float, undo_seconds: float = 0) -> None:
-    async with quorate.saga() as undo:
-        undo(work, f"undo {name}")
-        undo(work, f"stop {name}", undo_seconds)
+    async with quorate.saga():
+        owe(f"undo {name}")
+        owe(f"stop {name}", undo_seconds)
         await work_async(name, seconds)
 
 
@@ -48,8 +48,8 @@ def test_wait_returns_the_handles_that_it_was_given(start: Any) -> None:
 def test_cancellation_during_compensations_spares_the_cleanup_after_them(cluster: Cluster, start: Any) -> None:
     def body() -> None:
         try:
-            with quorate.saga() as undo:
-                undo(work, "refund", 10)
+            with quorate.saga():
+                owe("refund", 10)
                 raise quorate.Fail
         finally:
             work("cleanup")
@@ -84,8 +84,8 @@ def test_saga_ends_its_branches_before_it_compensates(start: Any) -> None:
             await work_async("cleanup", 1)
 
     async def body() -> None:
-        async with quorate.saga() as undo:
-            undo(work, "refund", 10)
+        async with quorate.saga():
+            owe("refund", 10)
             await asyncio.gather(late(), work_async("a"))
 
     Outside.broken = {"a"}
@@ -130,8 +130,8 @@ def test_cancellation_interrupts_the_sync_steps_of_an_async_body(cluster: Cluste
         quorate.current().sleep(10)
 
     async def body() -> None:
-        async with quorate.saga() as undo:
-            undo(work, "refund")
+        async with quorate.saga():
+            owe("refund")
             charge()
             inline("ship")
 
@@ -153,8 +153,8 @@ def test_compensation_waits_for_the_running_retry_of_a_step(start: Any) -> None:
         Outside.call("charge")
 
     async def body() -> None:
-        async with quorate.saga() as undo, asyncio.timeout(10):
-            undo(work, "refund")
+        async with quorate.saga(), asyncio.timeout(10):
+            owe("refund")
             await charge()
 
     start(body).exception()
@@ -163,8 +163,8 @@ def test_compensation_waits_for_the_running_retry_of_a_step(start: Any) -> None:
 
 def test_restart_from_a_task_group_compensates_nothing(start: Any) -> None:
     async def body(is_first: bool = True) -> None:
-        async with quorate.saga() as undo, asyncio.TaskGroup():
-            undo(work, "refund")
+        async with quorate.saga(), asyncio.TaskGroup():
+            owe("refund")
             if is_first:
                 quorate.restart(False)
 

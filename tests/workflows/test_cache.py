@@ -96,6 +96,15 @@ def work(label: str) -> None:
     TRACE.calls.append(label)
 
 
+def declare_call_undone_by(compensation: Any) -> Any:
+    call = quorate.step(f"owe_{compensation.__name__}")(lambda label: None)  # noqa: ARG005
+    call.compensation(compensation)
+    return call
+
+
+owe_note, owe_note_async, owe_work = map(declare_call_undone_by, (note, note_async, work))
+
+
 # --- An eviction has no effect ---
 # Each body waits for whole seconds, makes the calls "a", "b" and "c" in that order, and says "begin" and "end".
 
@@ -154,9 +163,9 @@ def with_endless_retries() -> None:
 
 
 def with_saga() -> None:
-    with quorate.saga() as undo:
-        undo(note, "compensation")
-        undo(work, "compensation")
+    with quorate.saga():
+        owe_note("compensation")
+        owe_work("compensation")
         work("a")
         quorate.sleep(1)
         work("b")
@@ -165,9 +174,9 @@ def with_saga() -> None:
 
 
 def with_failed_saga() -> None:
-    with contextlib.suppress(LookupError), quorate.saga() as undo:
-        undo(note, "c")
-        undo(work, "b")
+    with contextlib.suppress(LookupError), quorate.saga():
+        owe_note("c")
+        owe_work("b")
         work("a")
         raise LookupError
     say("end")
@@ -246,9 +255,9 @@ async def with_async_endless_retries() -> None:
 
 
 async def with_async_saga() -> None:
-    async with quorate.saga() as undo:
-        undo(note_async, "compensation")
-        undo(work, "compensation")
+    async with quorate.saga():
+        owe_note_async("compensation")
+        owe_work("compensation")
         await work.submit("a")
         await asyncio.sleep(1)
         await work.submit("b")
@@ -258,9 +267,9 @@ async def with_async_saga() -> None:
 
 async def with_failed_async_saga() -> None:
     with contextlib.suppress(LookupError):
-        async with quorate.saga() as undo:
-            undo(note_async, "c")
-            undo(work, "b")
+        async with quorate.saga():
+            owe_note_async("c")
+            owe_work("b")
             await work.submit("a")
             raise LookupError
     say("end")
@@ -393,30 +402,6 @@ def test_eviction_does_not_raise_the_errors_that_a_task_group_has_so_far() -> No
         cluster.submit(run_group).result()
     assert caught
     assert all(types == [ValueError, KeyError] for types in caught)
-
-
-def test_eviction_does_not_reject_a_compensation_that_a_branch_registers() -> None:
-    caught: list[RuntimeError] = []
-
-    @quorate.workflow("cache.late_compensation")
-    async def run_saga() -> None:
-        async def branch() -> None:
-            try:
-                await asyncio.sleep(60)
-            finally:
-                try:
-                    undo(work, "undo")
-                except RuntimeError as error:
-                    caught.append(error)
-
-        async with quorate.saga() as undo:
-            await asyncio.wait([asyncio.create_task(branch())])
-
-    with start_cluster(run_saga) as cluster:
-        cluster.force_replays = True
-        cluster.submit(run_saga).result()
-    assert not caught
-    assert not TRACE.calls
 
 
 # --- A stale function is never continued ---

@@ -79,13 +79,17 @@ def test_submit_middleware_sees_the_variables_of_each_branch(cluster: Cluster) -
     assert run(cluster, body, bill, add_tenant) == ["a", "b"]
 
 
-def test_compensation_sees_the_variables_of_its_registration(cluster: Cluster) -> None:
+def test_compensation_sees_the_variables_of_its_call(cluster: Cluster) -> None:
+    first, second = list[Any](quorate.step(name)(lambda purpose: purpose) for name in ("first", "second"))
+    first.compensation(bill)
+    second.compensation(bill_from_step)
+
     def body() -> None:
-        with quorate.saga() as undo:
+        with quorate.saga():
             for name in ("a", "b"):
                 tenant.set(name)
-                undo(bill, "task ")
-                undo(bill_from_step, "step ")
+                first("task ")
+                second("step ")
             tenant.set("c")
             raise LookupError
 
@@ -350,13 +354,9 @@ def test_wrapper_above_a_task_cannot_be_registered(cluster: Cluster, decorate: A
 
 @pytest.mark.parametrize("decorate", [passing, Proxy])
 @pytest.mark.parametrize("target", [bill, bill_from_step], ids=["task", "step"])
-def test_wrapper_cannot_be_a_compensation(cluster: Cluster, decorate: Any, target: Any) -> None:
-    def body() -> None:
-        with quorate.saga() as undo:
-            undo(decorate(target), "")
-
+def test_wrapper_cannot_be_a_compensation(decorate: Any, target: Any) -> None:
     with pytest.raises(TypeError, match="decorator above"):
-        run(cluster, body)
+        quorate.step("undone")(lambda purpose: purpose).compensation(decorate(target))
 
 
 def test_wrapper_above_a_step_runs_in_the_body(cluster: Cluster) -> None:

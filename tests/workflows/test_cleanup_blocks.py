@@ -18,7 +18,7 @@ from quorate.node.workflows.cleanups import find_finally_lines
 from quorate.testing import Cluster
 from tests.workflows.test_branches import start
 from tests.workflows.test_endings import PLAIN_NESTS, Nest, in_all, in_group, in_shield
-from tests.workflows.test_scenarios import HOUR, Outside, approval, inline, work, work_async
+from tests.workflows.test_scenarios import HOUR, Outside, approval, inline, owe, work, work_async
 
 pytestmark = pytest.mark.exhaustive
 
@@ -133,8 +133,8 @@ def test_saga_compensates_after_the_finally_block_of_a_branch_whose_sibling_has_
         raise quorate.Fail
 
     async def body() -> None:
-        async with quorate.saga() as undo:
-            undo(work, "undo")
+        async with quorate.saga():
+            owe("undo")
             await asyncio.gather(hold_funds(), fail())
 
     handle = start(body)
@@ -143,8 +143,8 @@ def test_saga_compensates_after_the_finally_block_of_a_branch_whose_sibling_has_
 
 
 def hold_in_saga() -> None:
-    with quorate.saga() as undo:
-        undo(work, "undo")
+    with quorate.saga():
+        owe("undo")
         try:
             work("reserve")
         finally:
@@ -152,8 +152,8 @@ def hold_in_saga() -> None:
 
 
 async def hold_in_saga_async() -> None:
-    async with quorate.saga() as undo:
-        undo(work, "undo")
+    async with quorate.saga():
+        owe("undo")
         try:
             await work_async("reserve")
         finally:

@@ -19,11 +19,6 @@ from tests.workflows.test_natural_code import HOUR, double, nap, run
 pytestmark = pytest.mark.exhaustive
 
 
-def register_compensation() -> None:
-    with quorate.saga() as undo:
-        quorate.step(lambda: undo(double, 1))()
-
-
 def wait_for_child() -> None:
     handle = double.submit(1, 5)
     quorate.step(lambda: handle.result(timeout=60))()
@@ -44,7 +39,7 @@ async def stream_to_body() -> None:
     await asyncio.gather(tokens.get(), generate())
 
 
-@pytest.mark.parametrize("body", [register_compensation, wait_for_child, submit_through_context, stream_to_body])
+@pytest.mark.parametrize("body", [wait_for_child, submit_through_context, stream_to_body])
 def test_step_cannot_act_on_its_workflow(cluster: Cluster, body: Callable[[], Any]) -> None:
     with pytest.raises(quorate.TaskFailedError, match="a replay does not run the step again"):
         run(cluster, body)

@@ -159,13 +159,17 @@ def test_wait_that_a_neighbour_ends_holds_the_waiter_and_spares_the_neighbour(cl
 
 def test_future_of_another_loop_holds_the_workflow_without_compensating(cluster: Cluster) -> None:
     @quorate.step
+    async def charge() -> None: ...
+
+    @charge.compensation
+    @quorate.step
     async def refund() -> None:
         cluster.effect("refund")
 
     @quorate.workflow("deadlock.foreign")
     async def foreign() -> None:
-        async with quorate.saga() as undo:
-            undo(refund)
+        async with quorate.saga():
+            await charge()
             await future
 
     with contextlib.closing(asyncio.new_event_loop()) as loop:

@@ -64,9 +64,10 @@ def charge(order: Order) -> Order:
     act("charge", order=order.name)
     return order
 
+@reserve.compensation
 @quorate.step
-def release(order: Order) -> None:
-    act("release", order=order.name)
+def release(*args, **kwargs) -> None:
+    act("release")
 
 class Declined(Exception):
     is_final = True
@@ -92,8 +93,7 @@ def sale(order: Order, days: int = 3) -> list[float]:
     def send(message: str) -> None:
         act(message, order=order.name, reference=str(reference))
 
-    with quorate.saga() as undo:
-        undo(release, order)
+    with quorate.saga():
         try:
             use_voucher()
         except Declined as error:
@@ -223,6 +223,7 @@ CHANGES = [
     Change(
         "Rename a step or task", Verdict.PATCHED, {"@quorate.step\ndef reserve": '@quorate.step("hold")\ndef reserve'}
     ),
+    Change("Add, remove or replace a compensation", Verdict.SAFE, {"@reserve.compensation": "@charge.compensation"}),
     Change("Change the value of a reply", Verdict.SAFE, {'"thanks"': '"thank you"'}),
     guard("Omit, postpone or reverse the answer to an update", '    request.reply("thanks")\n', "    pass\n"),
     guard("Change the recipient, name or value of a sent signal", SIGNAL, SIGNAL.replace("charged", "paid")),

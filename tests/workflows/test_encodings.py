@@ -112,6 +112,10 @@ def test_replay_compares_values(
 def test_every_kind_of_call_accepts_an_encrypted_value(cluster: Cluster) -> None:
     message = quorate.Signal("message", Secret)
 
+    @quorate.step
+    def conceal(secret: Secret) -> None: ...
+
+    @conceal.compensation
     @quorate.task("encodings.reveal")
     def reveal(secret: Secret) -> str:
         cluster.effect("reveal")
@@ -127,8 +131,8 @@ def test_every_kind_of_call_accepts_an_encrypted_value(cluster: Cluster) -> None
             quorate.restart(secret, True)
         (child := receive.submit()).signal(message, secret)
         try:
-            with quorate.saga() as undo:
-                undo(reveal, secret)
+            with quorate.saga():
+                conceal(secret)
                 raise KeyError
         except KeyError:
             quorate.sleep(1)

@@ -13,7 +13,7 @@ import pytest
 import quorate
 from quorate.testing import Cluster
 from tests.workflows.test_branches import start
-from tests.workflows.test_scenarios import HOUR, Outside, approval, inline, work, work_async
+from tests.workflows.test_scenarios import HOUR, Outside, approval, inline, owe, work, work_async
 
 pytestmark = pytest.mark.exhaustive
 
@@ -77,9 +77,9 @@ def end(request: pytest.FixtureRequest, cluster: Cluster, start: Any) -> Callabl
         async def body(is_first: bool = True) -> None:
             if not is_first:
                 return
-            async with quorate.saga() if way == "saga" else contextlib.nullcontext() as undo:
-                if undo is not None:
-                    undo(work, "undo")
+            async with quorate.saga() if way == "saga" else contextlib.nullcontext():
+                if way == "saga":
+                    owe("undo")
                 _branches = [asyncio.create_task(function()) for function in functions]
                 await asyncio.sleep(HOUR if way == "cancel" else END_S)
                 if way == "restart":
@@ -289,11 +289,11 @@ def test_child_that_nobody_awaits_does_not_start_during_a_cleanup(end: Any) -> N
 @pytest.mark.parametrize("fails_first", [False, True])
 def test_nested_sagas_of_a_branch_finish_their_compensations(end: Any, fails_first: bool) -> None:
     async def branch() -> None:
-        async with quorate.saga() as outer:
-            outer(work, "outer")
+        async with quorate.saga():
+            owe("outer")
             with contextlib.suppress(ValueError):
-                async with quorate.saga() as inner:
-                    inner(work, "inner", 30)
+                async with quorate.saga():
+                    owe("inner", 30)
                     asyncio.create_task(clean_up_after(approval))
                     await asyncio.sleep(10 if fails_first else HOUR)
                     raise ValueError
@@ -465,8 +465,8 @@ def test_saga_leaves_the_branches_from_outside_its_block_alone(start: Any) -> No
     async def body() -> None:
         outside = asyncio.create_task(work_async("outside", 100))
         with contextlib.suppress(ValueError):
-            async with quorate.saga() as undo:
-                undo(work, "undo")
+            async with quorate.saga():
+                owe("undo")
                 asyncio.create_task(ship_later())
                 await asyncio.sleep(END_S)
                 raise ValueError

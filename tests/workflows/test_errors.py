@@ -340,6 +340,11 @@ def pay() -> None:
 def note(what: str) -> None:
     notes.append(what)
 
+@quorate.step
+def owe(what: str) -> None: ...
+
+owe.compensation(note)
+
 @quorate.workflow("errors.sale")
 {prefix}def sale() -> object:
     try:
@@ -347,8 +352,8 @@ def note(what: str) -> None:
     except Declined as caught:
         error = caught
     {wait}
-    {prefix}with quorate.saga() as undo:
-        undo(note, "compensation")
+    {prefix}with quorate.saga():
+        owe("compensation")
         {reaction}
 """
 PLAIN = "class Declined(Exception):\n  pass"

@@ -19,6 +19,7 @@ from tests.workflows.test_scenarios import (
     message,
     original,
     original_async,
+    owe,
     style,
     trip,
     trip_async,
@@ -38,13 +39,13 @@ def test_cancellation_compensates_only_after_the_running_call_has_stopped(cluste
         Outside.call("charge")
 
     def flow() -> None:
-        with quorate.saga() as undo:
-            undo(work, "refund")
+        with quorate.saga():
+            owe("refund")
             stubborn()
 
     async def flow_async() -> None:
-        async with quorate.saga() as undo:
-            undo(work, "refund")
+        async with quorate.saga():
+            owe("refund")
             await stubborn.submit()
 
     cluster.latency = (0.4, 0.4)
@@ -73,7 +74,7 @@ def test_skipped_compensation_is_omitted(cluster: Cluster, style: Style) -> None
     cluster.ready(handle.id, skip=True)
     assert "car is broken" in str(handle.exception())
     assert Outside.calls()[3:] == ["undo car", "undo hotel", "undo flight"]
-    with pytest.raises(quorate.ConflictError, match="may not have been undone"):
+    with pytest.raises(quorate.ConflictError, match=r"keep `t\.book_room`, which the saga has not undone"):
         cluster.retry(handle.id)
     with pytest.raises(quorate.ConflictError):
         handle.signal(approval, True)
@@ -304,8 +305,8 @@ def test_cancellation_between_a_restart_and_the_next_attempt_runs_the_cleanup(cl
 
 def test_skip_omits_only_the_compensation_that_the_hold_names(cluster: Cluster, style: Style) -> None:
     async def branch(name: str, seconds: int) -> None:
-        async with quorate.saga() as undo:
-            undo(work, name, seconds)
+        async with quorate.saga():
+            owe(name, seconds)
             raise ValueError
 
     async def flow() -> None:

@@ -34,6 +34,12 @@ class Shop:
             self.charges[order] += count
             cluster.effect("charge")
 
+        @quorate.task("shop.refund")
+        def refund(order: int, count: int) -> None:
+            charge(order, -count)
+
+        charge.compensation(refund)
+
         @quorate.task("shop.ship")
         def ship(order: int) -> int:
             if not self.is_up and order not in self.shippable:
@@ -42,8 +48,7 @@ class Shop:
             return order
 
         def sell(order: int) -> int:
-            with quorate.saga() as undo:
-                undo(charge, order, -1)
+            with quorate.saga():
                 charge(order, 1)
                 return ship(order)
 
@@ -57,7 +62,8 @@ class Shop:
             return ship(order)
 
         self.charge, self.ship, self.sell, self.saga, self.plain = charge, ship, sell, saga, plain
-        cluster.register(charge, ship, saga, plain)
+        self.refund = refund
+        cluster.register(charge, refund, ship, saga, plain)
 
     def repair(self, from_: Any = None) -> tuple[int, dict[str, int]]:
         """End the outage and retry everything. Check the preview, and return the retried and the left tasks."""
@@ -280,9 +286,8 @@ def test_retried_cart_keeps_all_its_signals(cluster: Cluster, shop: Shop) -> Non
 def test_retry_delivers_again_the_signals_whose_work_was_compensated(cluster: Cluster, shop: Shop) -> None:
     @quorate.workflow("shop.cart")
     def cart() -> None:
-        with quorate.saga() as undo:
+        with quorate.saga():
             while item := ITEM.get():
-                undo(shop.charge, item, -1)
                 shop.charge(item, 1)
             shop.ship(0)
 
@@ -290,7 +295,8 @@ def test_retry_delivers_again_the_signals_whose_work_was_compensated(cluster: Cl
     handle = cart.submit()
     for item in (1, 2, 0):
         handle.signal(ITEM, item)
-    assert shop.repair() == (1, {})
+    assert shop.repair() == (0, {"needs_choice": 1})
+    assert shop.repair("failure") == (1, {})
     assert (shop.charges, shop.shipped) == ({1: 1, 2: 1}, [0])
 
 
@@ -337,8 +343,7 @@ def test_entity_keeps_its_settings_and_does_not_read_an_earlier_approval_again(c
 
 def test_entity_with_parallel_messages_repeats_only_the_one_that_failed(cluster: Cluster, shop: Shop) -> None:
     async def sell(order: int) -> None:
-        async with quorate.saga() as undo:
-            undo(shop.charge, order, -1)
+        async with quorate.saga():
             await shop.charge.submit(order, 1)
             await asyncio.sleep(60 if order == 2 else 1)
             await shop.ship.submit(order)
@@ -410,8 +415,7 @@ def test_call_of_a_compensated_saga_is_not_retried_alone(cluster: Cluster, shop:
 
     @quorate.workflow("shop.outer")
     def outer() -> None:
-        with quorate.saga() as undo:
-            undo(shop.charge, 1, -1)
+        with quorate.saga():
             shop.charge(1, 1)
             deliver() if inner == "workflow" else shop.ship(1)
 
@@ -487,19 +491,23 @@ def test_call_is_not_retried_while_its_saga_compensates(cluster: Cluster, shop: 
     def deliver() -> None:
         shop.ship(1)
 
-    @quorate.workflow("shop.refund")
+    @quorate.workflow("shop.pay")
+    def pay() -> None:
+        shop.charge(1, 1)
+
+    @pay.compensation
+    @quorate.workflow("shop.repay")
     def refund() -> None:
         quorate.sleep(HOUR / 2)
         shop.charge(1, -1)
 
     @quorate.workflow("shop.outer")
     def outer() -> None:
-        with quorate.saga() as undo:
-            undo(refund)
-            shop.charge(1, 1)
+        with quorate.saga():
+            pay()
             deliver() if inner == "workflow" else shop.ship(1)
 
-    cluster.register(deliver, refund, outer)
+    cluster.register(deliver, pay, refund, outer)
     running = outer.submit()
     cluster.run(60)
     shop.is_up = True
@@ -599,11 +607,16 @@ def test_retry_removes_a_deadline_that_has_passed_and_keeps_a_later_one(
 
 @pytest.mark.quorate(peers=1)
 def test_retry_is_rejected_while_a_child_workflow_compensates(cluster: Cluster, shop: Shop) -> None:
+    @quorate.step
+    def pay(order: int, count: int) -> None:
+        shop.charges[order] += count
+
+    pay.compensation(shop.refund.options(delay=600))
+
     @quorate.workflow("shop.reserve")
     def reserve() -> str:
-        with quorate.saga() as undo:
-            undo(shop.charge.options(delay=600), 1, -1)
-            shop.charge(1, 1)
+        with quorate.saga():
+            pay(1, 1)
             quorate.sleep(600)
         return "reserved"
 

@@ -70,8 +70,8 @@ def call_from_thread() -> None:
 
 
 def enter_saga() -> None:
-    with quorate.saga() as undo:
-        undo(print)  # type: ignore[arg-type]
+    with quorate.saga():
+        pass
 
 
 async def wait_for_async_handle() -> None:
@@ -109,7 +109,6 @@ async def gather_async_handle() -> None:
         (lambda: double.submit(1).state, "pass `handle.id` to a @quorate.step"),
         (lambda: getattr(double.submit(1), "add_done_callback")(print), "quorate.as_completed"),  # noqa: B009
         (call_from_thread, "another thread"),
-        (enter_saga, "undo(refund, id)"),
     ],
 )
 def test_code_that_cannot_be_replayed_fails_with_advice(cluster: Cluster, body: Callable[[], Any], advice: str) -> None:
@@ -460,15 +459,20 @@ def test_signal_of_the_wrong_type_is_rejected_by_the_sender_or_logged_once(
 def test_deploy_that_raises_before_an_unlimited_wait_compensates_nothing(cluster: Cluster, is_async: bool) -> None:
     is_broken = False
 
+    @quorate.step
+    def begin(n: int, seconds: float = 0) -> None: ...
+
+    begin.compensation(double)
+
     def sync_body() -> bool:
-        with quorate.saga() as undo:
-            undo(double, 2)
+        with quorate.saga():
+            begin(2)
             assert double(1) and not is_broken  # noqa: PT018
             return approval.get()
 
     async def async_body() -> bool:
-        async with quorate.saga() as undo:
-            undo(double, 2)
+        async with quorate.saga():
+            begin(2)
             assert await double.submit(1) and not is_broken  # noqa: PT018
             return await approval
 

@@ -11,7 +11,7 @@ from quorate.node.http.tasks import bulk
 from quorate.testing import Cluster
 from tests.workflows.test_large_values import make_data
 from tests.workflows.test_retries import retry
-from tests.workflows.test_scenarios import DAY, Outside, Style, approval, inline, style, work
+from tests.workflows.test_scenarios import DAY, Outside, Style, approval, book_travel, inline, style, work
 
 pytestmark = pytest.mark.exhaustive
 
@@ -55,14 +55,12 @@ def test_bulk_cancellation_leaves_a_workflow_that_does_not_match(cluster: Cluste
 @pytest.mark.usefixtures("batch_size")
 def test_bulk_retry_repeats_a_compensated_call_only_through_its_workflow(cluster: Cluster, style: Style) -> None:
     def flow() -> None:
-        with quorate.saga() as undo:
-            undo(work, "refund")
-            work("charge")
+        with quorate.saga():
+            book_travel("charge")
 
     async def flow_async() -> None:
-        async with quorate.saga() as undo:
-            undo(work, "refund")
-            await work.submit("charge")
+        async with quorate.saga():
+            await book_travel.submit("charge")
 
     Outside.broken = {"charge", "plain"}
     handle = style.deploy(flow, flow_async).submit()
@@ -72,7 +70,7 @@ def test_bulk_retry_repeats_a_compensated_call_only_through_its_workflow(cluster
     report = cluster.bulk.retry(state="failed")
     cluster.run(60)
     assert (report.done, report.refused, handle.state) == (2, 0, "succeeded")
-    assert sorted(Outside.calls()) == ["charge", "charge", "plain", "plain", "refund"]
+    assert sorted(Outside.calls()) == ["charge", "charge", "plain", "plain", "undo charge"]
     assert cluster.bulk.retry(parent=handle.id).reasons == {"call_of_workflow": 1}
 
 

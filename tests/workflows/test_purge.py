@@ -134,10 +134,15 @@ def test_purge_reports_the_unfinished_matches(
 @pytest.mark.quorate(peers=1)
 @pytest.mark.parametrize("from_", ["failure", "start"])
 def test_purge_of_a_workflow_includes_the_calls_that_retries_have_discarded(cluster: Cluster, from_: Any) -> None:
+    @quorate.step
+    def begin() -> None: ...
+
+    begin.compensation(leaf)
+
     @quorate.workflow("purge.saga")
     def saga() -> None:
-        with quorate.saga() as undo:
-            undo(leaf)
+        with quorate.saga():
+            begin()
             raise ConnectionError
 
     cluster.register(saga)

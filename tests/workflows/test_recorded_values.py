@@ -69,12 +69,13 @@ def test_value_stays_valid_everywhere_after_its_validator_would_reject_it(cluste
     def echo(booking: kind) -> kind:
         return booking
 
+    echo.compensation(note)
+
     @quorate.workflow("values.visit")
     def visit(booking: kind, is_restarted: bool = False) -> list[kind]:
         if is_restarted:
             return [booking]
-        with quorate.saga() as undo:
-            undo(note, booking)
+        with quorate.saga():
             changed, noted, unread = change.get(), note(booking), echo.submit(booking)
             quorate.sleep(2 * HOUR)
             assert [changed, noted, unread.result(), note(booking), echo(booking)] == [booking] * 5
@@ -132,10 +133,8 @@ def test_recorded_call_with_a_bare_value_is_not_validated_again(cluster: Cluster
     @quorate.workflow("values.visit")
     def visit() -> str:
         start = quorate.current().now() + timedelta(hours=1)
-        with quorate.saga() as undo:
-            undo(book, start)
-            book(start)
-            quorate.sleep(2 * HOUR)
+        book(start)
+        quorate.sleep(2 * HOUR)
         return "done"
 
     cluster.register(visit)
@@ -361,10 +360,14 @@ def test_lost_value_holds_a_saga_until_a_copy_returns(cluster: Cluster, lost: st
     def fetch() -> str:
         return data["result"]
 
+    @fetch.compensation
+    @quorate.step
+    def undo() -> None:
+        cluster.effect("undo")
+
     @quorate.workflow("values.sale")
     def sale(text: str) -> int:
-        with quorate.saga() as undo:
-            undo(quorate.step("undo")(lambda: cluster.effect("undo")))
+        with quorate.saga():
             texts = [text, fetch(), quorate.Signal("text", str).get()]
             return measure.options(delay=60)(data["child"]) + sum(map(len, texts))
 
@@ -419,13 +422,17 @@ def test_divergence_names_the_argument_that_differs(cluster: Cluster) -> None:
 def test_divergence_names_the_exception_that_made_a_saga_compensate(cluster: Cluster) -> None:
     def deploy(prices: dict[str, int]) -> Any:
         @quorate.step
+        def reserve() -> None: ...
+
+        @reserve.compensation
+        @quorate.step
         def release() -> None:
             cluster.effect("release")
 
         @quorate.workflow("values.sell")
         def sell() -> int:
-            with quorate.saga() as undo:
-                undo(release)
+            with quorate.saga():
+                reserve()
                 cents = prices["tea"]
                 quorate.sleep(HOUR)
             return cents

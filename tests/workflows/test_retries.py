@@ -8,7 +8,18 @@ import pytest
 
 import quorate
 from quorate.testing import Cluster
-from tests.workflows.test_scenarios import DAY, HOUR, Outside, Style, approval, inline_async, style, work, work_async
+from tests.workflows.test_scenarios import (
+    DAY,
+    HOUR,
+    Outside,
+    Style,
+    approval,
+    inline_async,
+    owe,
+    style,
+    work,
+    work_async,
+)
 
 pytestmark = pytest.mark.exhaustive
 
@@ -48,8 +59,8 @@ def test_retry_repeats_a_caught_saga_unless_a_call_or_timer_has_followed(
     async def flow() -> Any:
         slow: Any = work.submit("slow", 100)
         with contextlib.suppress(ValueError):
-            async with quorate.saga() as undo:
-                undo(work, "undo")
+            async with quorate.saga():
+                owe("undo")
                 raise ValueError
         if has_gone_on:
             await asyncio.sleep(1)
@@ -97,16 +108,16 @@ def test_timeout_that_only_the_retry_needs_starts_with_the_retry(cluster: Cluste
 
 def test_retry_leaves_an_earlier_compensated_saga_alone(cluster: Cluster, style: Style) -> None:
     def flow() -> str:
-        with contextlib.suppress(quorate.Fail), quorate.saga() as undo:
-            undo(work, "refund")
+        with contextlib.suppress(quorate.Fail), quorate.saga():
+            owe("refund")
             work.submit("unnoticed")
             work("charge", 2)
         return work("mail")
 
     async def flow_async() -> str:
         with contextlib.suppress(quorate.Fail):
-            async with quorate.saga() as undo:
-                undo(work, "refund")
+            async with quorate.saga():
+                owe("refund")
                 work.submit("unnoticed")
                 await work_async("charge", 2)
         return await work_async("mail")
@@ -118,15 +129,15 @@ def test_retry_leaves_an_earlier_compensated_saga_alone(cluster: Cluster, style:
 
 def test_retry_does_not_repeat_a_skipped_compensation(cluster: Cluster, style: Style) -> None:
     def flow() -> str:
-        with contextlib.suppress(quorate.Fail), quorate.saga() as undo:
-            undo(work, "refund")
+        with contextlib.suppress(quorate.Fail), quorate.saga():
+            owe("refund")
             work("charge")
         return work("mail")
 
     async def flow_async() -> str:
         with contextlib.suppress(quorate.Fail):
-            async with quorate.saga() as undo:
-                undo(work, "refund")
+            async with quorate.saga():
+                owe("refund")
                 await work_async("charge")
         return await work_async("mail")
 

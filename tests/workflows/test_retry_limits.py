@@ -36,13 +36,13 @@ def fail_three_runs(cluster: Cluster, overlap: Any, *, is_saga: bool) -> Service
     async def sync() -> None:
         await service.call(20)
 
+    @sync.compensation
     @quorate.task("undo")
     def undo() -> None: ...
 
     @quorate.workflow("saga", expires=10)
     def saga() -> None:
-        with quorate.saga() as compensate:
-            compensate(undo)
+        with quorate.saga():
             sync.submit().result()
 
     cluster.register(sync, undo, saga)
@@ -104,10 +104,11 @@ def deploy_report(cluster: Cluster, caller: str, **limits: Any) -> Any:
     async def write() -> None:
         await asyncio.sleep(20)
 
+    write.compensation(undo)
+
     @quorate.workflow("saga", **limits)
     async def saga() -> None:
-        async with quorate.saga() as compensate:
-            compensate(undo)
+        async with quorate.saga():
             await write()
 
     cluster.deploy(report, undo, call, saga)

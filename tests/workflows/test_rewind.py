@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from collections import defaultdict
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -45,12 +44,13 @@ class Services:
         for name in ("charge", "reserve", "release", "ship", "label", "notify", "set_status"):
             self.sync[name] = declare(name)(_bind(serve, name))
             self.aio[name] = declare(f"a_{name}")(_bind_async(serve, name))
+        for handlers in (self.sync, self.aio):
+            handlers["reserve"].compensation(handlers["release"])
         if kind == "task":
             cluster.register(*self.sync.values(), *self.aio.values())
 
     def reserve_and_ship(self, detail: object = None) -> None:
-        with quorate.saga() as undo:
-            undo(self.sync["release"], detail)
+        with quorate.saga():
             self.sync["reserve"](detail)
             self.sync["ship"](detail)
 
@@ -106,10 +106,11 @@ def check_needs_choice(cluster: Cluster, handle: quorate.Handle[Any], effect: st
 # --- the point
 
 
+@pytest.mark.filterwarnings("ignore:no call in the saga")
 def test_failed_call_keeps_its_id_if_nothing_was_undone(services: Services) -> None:
     def order() -> None:
+        services.sync["charge"]()
         with quorate.saga():
-            services.sync["charge"]()
             services.sync["ship"]()
 
     services.fail(order).retry().result()
@@ -137,12 +138,12 @@ def test_charge_before_a_saga_is_not_repeated_and_the_saga_gets_new_ids(services
 def test_failed_call_in_a_saga_gets_a_new_id_only_if_it_was_undone(
     services: Services, has_compensation: bool, id_count: int
 ) -> None:
+    if has_compensation:
+        services.sync["ship"].compensation(services.sync["notify"])
+
     def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
+        with quorate.saga():
             services.sync["reserve"]()
-            if has_compensation:
-                undo(services.sync["notify"])
             services.sync["ship"]()
 
     handle = services.start(order)
@@ -161,156 +162,6 @@ def test_failed_call_keeps_its_id_across_a_retry_that_does_not_reach_it(services
     services.await_failure(handle.retry()).retry().result()
     assert services.ledger == ["reserve", "release", "release", "reserve", "ship"]
     assert len(set(services.ids["ship"])) == 1
-
-
-@quorate.step("hold")
-def hold(order: str) -> dict[str, str]:
-    return {"order": order, "shop": "north", "id": quorate.current().call_id}
-
-
-CHANGING_ARGUMENTS: dict[str, Callable[[dict[str, str]], object]] = {
-    "result": lambda held: held,
-    "request": lambda held: {"references": [f"reservation {held['id']}"]},
-    "large": lambda held: held["id"] * 4_000,
-    "time": lambda _: quorate.current().now().isoformat(),
-}
-
-
-@pytest.mark.parametrize("argument", CHANGING_ARGUMENTS)
-def test_failed_call_without_a_compensation_keeps_its_id_with_new_arguments(services: Services, argument: str) -> None:
-    def order() -> object:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
-            detail = CHANGING_ARGUMENTS[argument](hold("o-1"))
-            services.sync["ship"](detail)
-        quorate.sleep(HOUR)
-        return detail
-
-    handle = services.start(order)
-    handle.exception()
-    detail = services.await_failure(handle.retry()).retry().result()
-    assert services.ledger == ["release", "release", f"ship {detail}"]
-    assert len(set(services.ids["ship"])) == 1
-
-
-def test_failed_task_keeps_its_id_with_a_new_dependency(cluster: Cluster) -> None:
-    services = Services(cluster, "task")
-
-    def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
-            services.sync["ship"](services.sync["reserve"].submit())
-
-    services.fail(order).retry().result()
-    assert services.ledger == ["reserve", "release", "reserve", "ship"]
-    assert len(set(services.ids["ship"])) == 1
-
-
-def test_each_failed_call_keeps_its_own_id_among_calls_of_one_name(cluster: Cluster) -> None:
-    services = Services(cluster, "step")
-    ids = defaultdict[str, set[str]](set)
-
-    @quorate.step("book")
-    async def book(action: str, _reservation: str = "") -> str:
-        ids[action].add(quorate.current().call_id)
-        if action.startswith("ship") and services.down:
-            raise quorate.Fail(action)
-        return quorate.current().call_id
-
-    async def order() -> None:
-        async with quorate.saga() as undo:
-            undo(book, "release")
-            reservation = await book("reserve")
-            await asyncio.gather(*[book(f"ship {item}", reservation) for item in range(5)])
-
-    services.fail(order).retry().result()
-    assert [action for action, found in ids.items() if len(found) > 1] == ["reserve"]
-    assert len(set().union(*ids.values())) == sum(map(len, ids.values()))
-
-
-@pytest.mark.parametrize("pay_s", [5, 0], ids=["both have paid", "one is still reserving"])
-def test_failed_calls_whose_order_depends_on_timing_never_swap_their_ids(cluster: Cluster, pay_s: int) -> None:
-    services = Services(cluster, "step")
-    ids = defaultdict[int, set[str]](set)
-
-    @quorate.step("reserve")
-    async def reserve(item: int) -> str:
-        await asyncio.sleep(item if services.down else 3 - item)  # The branches swap their order in the retry.
-        return quorate.current().call_id
-
-    @quorate.step("pay")
-    async def pay(item: int, _reservation: str) -> None:
-        ids[item].add(quorate.current().call_id)
-        await asyncio.sleep(pay_s)
-        if services.down:
-            raise quorate.Fail("down")
-
-    async def buy(undo: Any, item: int) -> None:
-        undo(services.aio["release"], item)
-        await pay(item, await reserve(item))
-
-    async def order() -> None:
-        async with quorate.saga() as undo:
-            await asyncio.gather(buy(undo, 1), buy(undo, 2))
-
-    handle = services.fail(order)
-    check_needs_choice(cluster, handle, "continue at `reserve`, and repeat `pay`, which may not have been undone")
-    handle.retry(from_="failure").result()
-    assert ids[1].isdisjoint(ids[2])
-
-
-def test_failed_call_with_a_random_argument_needs_a_choice(cluster: Cluster, services: Services) -> None:
-    def order() -> None:
-        with quorate.saga() as undo:
-            key = quorate.current().uuid().hex
-            undo(services.sync["release"])
-            services.sync["reserve"](key)
-            services.sync["ship"](key)
-
-    handle = services.fail(order)
-    check_needs_choice(cluster, handle, "continue at `reserve`, and repeat `ship`, which may not have been undone")
-    handle.retry(from_="failure").result()
-    assert len(set(services.ids["ship"])) == 2
-
-
-@pytest.mark.parametrize(
-    ("field", "choice", "id_count"), [("order", None, 1), ("id", "failure", 2), ("shop", "failure", 1)]
-)
-def test_failed_child_workflow_without_a_compensation_needs_a_choice_if_its_arguments_may_change(
-    cluster: Cluster, services: Services, field: str, choice: Any, id_count: int
-) -> None:
-    @quorate.workflow("child")
-    def child(detail: str) -> None:
-        services.sync["ship"](detail)
-
-    def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
-            child(hold("o-1")[field])
-
-    cluster.register(child)
-    handle = services.fail(order)
-    assert read_advice(handle)[1] == choice
-    handle.retry(from_=choice).result()
-    assert len(set(services.ids["ship"])) == id_count
-
-
-def test_failed_call_gets_a_new_id_if_a_later_compensation_may_be_its_own(services: Services) -> None:
-    def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
-            services.sync["reserve"]()
-            try:
-                services.sync["ship"]()
-            finally:
-                undo(services.sync["notify"])
-
-    handle = services.fail(order)
-    check_needs_choice(
-        services.cluster, handle, "continue at `reserve`, and repeat `ship`, which may not have been undone"
-    )
-    handle.retry(from_="failure").result()
-    assert len(set(services.ids["ship"])) == 2
 
 
 def test_retry_from_the_start_repeats_every_call(services: Services) -> None:
@@ -368,9 +219,8 @@ def test_saga_gets_new_random_values_and_the_code_before_it_keeps_its_own(servic
     def order() -> None:
         context = quorate.current()
         services.sync["charge"](context.uuid().hex)
-        with quorate.saga() as undo:
+        with quorate.saga():
             key = context.uuid().hex
-            undo(services.sync["release"])
             services.sync["reserve"](key)
             services.sync["ship"]()
 
@@ -384,14 +234,14 @@ def test_saga_gets_new_random_values_and_the_code_before_it_keeps_its_own(servic
 
 def test_timer_in_a_saga_starts_again(cluster: Cluster, services: Services) -> None:
     def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
+        with quorate.saga():
+            services.sync["reserve"]()
             quorate.sleep(HOUR)
             services.sync["ship"]()
 
     handle = services.fail(order).retry()
     cluster.run(HOUR / 2)
-    assert services.ledger == ["release"]
+    assert services.ledger == ["reserve", "release", "reserve"]
     handle.result()
 
 
@@ -438,8 +288,8 @@ def test_retry_may_omit_a_call_between_the_error_and_a_saga_in_the_cleanup(servi
             return await APPROVAL
         except asyncio.CancelledError:
             await asyncio.gather(report())
-            async with quorate.saga() as undo:
-                undo(services.aio["release"])
+            async with quorate.saga():
+                await services.aio["reserve"]()
                 await services.aio["ship"]()
             raise
 
@@ -447,7 +297,7 @@ def test_retry_may_omit_a_call_between_the_error_and_a_saga_in_the_cleanup(servi
     handle = services.await_failure(order.submit()).retry(from_="failure")
     handle.signal(APPROVAL, 7)
     assert handle.result() == 7
-    assert services.ledger == ["notify", "release"]
+    assert services.ledger == ["notify", "reserve", "release"]
 
 
 def test_call_after_an_error_of_the_body_itself_needs_a_choice(cluster: Cluster, services: Services) -> None:
@@ -486,31 +336,15 @@ def test_loop_that_collects_its_errors_repeats_only_the_failed_item(services: Se
 
 def test_call_without_a_compensation_in_a_saga_needs_a_choice(cluster: Cluster, services: Services) -> None:
     def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
+        with quorate.saga():
             services.sync["reserve"]()
             services.sync["charge"]()
-            undo(services.sync["notify"])
             services.sync["ship"]()
 
     handle = services.fail(order)
-    check_needs_choice(cluster, handle, "continue at `reserve`, and repeat `charge`, which may not have been undone")
+    check_needs_choice(cluster, handle, "continue at `reserve`, and keep `charge`, which the saga has not undone")
     handle.retry(from_="failure").result()
-    assert services.ledger.count("charge") == 2
-
-
-def test_saga_that_registers_compensations_after_their_calls_needs_a_choice(
-    cluster: Cluster, services: Services
-) -> None:
-    def order() -> None:
-        with quorate.saga() as undo:
-            services.sync["reserve"]()
-            undo(services.sync["release"])
-            services.sync["charge"]()
-            services.sync["ship"]()
-
-    effect = "continue at `reserve`, and repeat `charge`, `reserve` and `ship`, which may not have been undone"
-    check_needs_choice(cluster, services.fail(order), effect)
+    assert services.ledger == ["reserve", "charge", "release", "reserve", "ship"]
 
 
 def test_saga_whose_compensation_was_skipped_needs_a_choice(cluster: Cluster, services: Services) -> None:
@@ -518,8 +352,10 @@ def test_saga_whose_compensation_was_skipped_needs_a_choice(cluster: Cluster, se
     handle = services.start(lambda: services.reserve_and_ship())  # noqa: PLW0108 - a workflow is a function
     cluster.run(HOUR)
     cluster.ready(handle.id, skip=True)
-    effect = "continue at `reserve`, and repeat `reserve`, which may not have been undone"
+    effect = "continue at `ship`, and keep `reserve`, which the saga has not undone"
     check_needs_choice(cluster, services.await_failure(handle), effect)
+    handle.retry(from_="failure").result()
+    assert services.ledger == ["reserve", "ship"]
 
 
 def test_choice_leaves_a_workflow_that_has_failed_since_the_preview(cluster: Cluster, services: Services) -> None:
@@ -532,69 +368,6 @@ def test_choice_leaves_a_workflow_that_has_failed_since_the_preview(cluster: Clu
     preview = cluster.bulk.preview("retry", all=True, from_="start")
     services.await_failure(handle)
     assert cluster.bulk.retry(all=True, from_="start", cursor=preview.cursor).matched == 0
-
-
-@pytest.mark.parametrize("evidence", ["result", "field of the result", "argument"])
-@pytest.mark.parametrize("shape", ["ship", "ship with the value", "reserve and ship"])
-def test_compensation_with_a_value_of_a_call_before_its_saga_needs_a_choice(
-    cluster: Cluster, services: Services, evidence: str, shape: str
-) -> None:
-    @quorate.step("pay")
-    def pay(key: str) -> dict[str, str]:
-        services.ledger.append(f"pay {key}")
-        return {"id": "payment-1"}
-
-    def order() -> None:
-        payment = pay("key-1")
-        value = {"result": payment, "field of the result": payment["id"], "argument": "key-1"}[evidence]
-        with quorate.saga() as undo:
-            undo(services.sync["set_status"], value)
-            if shape == "reserve and ship":
-                undo(services.sync["release"], "order-1")
-                services.sync["reserve"]("order-1")
-            services.sync["ship"](value if shape == "ship with the value" else "order-1")
-
-    handle = services.fail(order)
-    point = "reserve" if shape == "reserve and ship" else "ship"
-    compensations = "`release` and `set_status`" if shape == "reserve and ship" else "`set_status`"
-    effect = f"continue at `{point}` without repeating `pay`, which {compensations} may have undone"
-    check_needs_choice(cluster, handle, effect)
-
-    handle.retry(from_="start")
-    handle.result()
-    assert services.ledger.count("pay key-1") == 2
-    assert services.ledger[-1].startswith("ship")
-
-
-def test_surplus_compensation_needs_a_choice_although_the_saga_uses_its_argument_too(
-    cluster: Cluster, services: Services
-) -> None:
-    def order() -> None:
-        services.sync["charge"](7)
-        with quorate.saga() as undo:
-            undo(services.sync["set_status"], 7)
-            undo(services.sync["release"], 7)
-            services.sync["reserve"](7)
-            undo(services.sync["release"], 8)
-            services.sync["ship"](7)
-
-    effect = "continue at `reserve` without repeating `charge`, which `release` and `set_status` may have undone"
-    check_needs_choice(cluster, services.fail(order), effect)
-
-
-def test_compensation_in_a_child_with_a_value_of_an_earlier_call_needs_a_choice(
-    cluster: Cluster, services: Services
-) -> None:
-    @quorate.workflow("delivery")
-    def delivery(number: int) -> None:
-        services.sync["charge"](number)
-        with quorate.saga() as undo:
-            undo(services.sync["set_status"], number)
-            services.sync["ship"](number)
-
-    cluster.register(delivery)
-    effect = "continue at `delivery` without repeating `charge`, which `set_status` may have undone"
-    check_needs_choice(cluster, services.fail(lambda: delivery(7)), effect)
 
 
 @pytest.mark.parametrize("handling", ["saga", "except"])
@@ -626,29 +399,20 @@ def test_error_that_a_child_has_handled_does_not_move_the_point_of_its_parent(
     assert cluster.now - retried_at < HOUR.total_seconds()
 
 
-def test_compensation_may_share_an_earlier_value_with_a_successful_call_of_its_saga(services: Services) -> None:
-    @quorate.step("load")
-    def load(number: int) -> dict[str, int]:
-        return {"number": number}
-
+@pytest.mark.parametrize("inner_fails", [False, True])
+def test_nested_sagas_undo_each_call_once(services: Services, inner_fails: bool) -> None:
     def order() -> None:
-        services.sync["charge"]()
-        services.reserve_and_ship(load(7))
+        with quorate.saga():
+            services.sync["reserve"](1)
+            with quorate.saga():
+                services.sync["reserve"](2)
+                if inner_fails:
+                    services.sync["ship"]()
+            if not inner_fails:
+                services.sync["ship"]()
 
-    assert read_advice(services.fail(order)) == ("continue at `reserve`", None)
-
-
-def test_inner_saga_that_has_succeeded_is_not_undone_by_the_outer_one(cluster: Cluster, services: Services) -> None:
-    def order() -> None:
-        with quorate.saga() as outer:
-            with quorate.saga() as inner:
-                inner(services.sync["notify"])
-                services.sync["charge"]()
-            outer(services.sync["release"])
-            services.sync["ship"]()
-
-    effect = "continue at `charge`, and repeat `charge` and `ship`, which may not have been undone"
-    check_needs_choice(cluster, services.fail(order), effect)
+    services.fail(order).retry().result()
+    assert services.ledger == ["reserve 1", "reserve 2", "release 2", "release 1", "reserve 1", "reserve 2", "ship"]
 
 
 @pytest.mark.parametrize(("has_charged", "restarts"), [(False, False), (True, False), (True, True)])
@@ -664,9 +428,8 @@ def test_failed_child_in_a_saga_needs_a_choice_only_if_it_has_completed_a_call(
         services.reserve_and_ship()
 
     def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["set_status"], "cancelled")
-            services.sync["set_status"]("open")
+        with quorate.saga():
+            services.sync["reserve"]("parent")
             child()
 
     cluster.register(child)
@@ -697,8 +460,7 @@ def test_choice_covers_the_child_workflows(cluster: Cluster, services: Services)
 @pytest.mark.parametrize("ship_after_s", [100, 15])
 def test_parallel_branch_keeps_its_results_while_a_saga_runs_again(services: Services, ship_after_s: int) -> None:
     async def deliver() -> None:
-        async with quorate.saga() as undo:
-            undo(services.aio["release"])
+        async with quorate.saga():
             await asyncio.sleep(1)
             await services.aio["reserve"]()
             await asyncio.sleep(ship_after_s)
@@ -721,8 +483,7 @@ def test_branch_that_waits_for_the_saga_receives_its_result_later(services: Serv
         slot = asyncio.Semaphore(1)
 
         async def deliver() -> None:
-            async with slot, quorate.saga() as undo:
-                undo(services.aio["release"])
+            async with slot, quorate.saga():
                 await services.aio["reserve"]()
                 await services.aio["ship"]()
 
@@ -738,18 +499,21 @@ def test_branch_that_waits_for_the_saga_receives_its_result_later(services: Serv
     assert services.ledger == ["reserve", "release", "charge", "reserve", "ship"]
 
 
-def test_parallel_call_whose_random_argument_may_change_needs_a_choice(cluster: Cluster, services: Services) -> None:
+def test_new_random_values_of_a_saga_leave_those_of_parallel_sagas_alone(services: Services) -> None:
     async def book(name: str, delay_s: int) -> None:
-        async with quorate.saga() as undo:
-            await asyncio.sleep(delay_s)
-            undo(services.aio["release"])
-            await services.aio[name](quorate.current().uuid().hex)
+        for _ in range(2):
+            async with quorate.saga():
+                await services.aio["reserve"](f"{name} {quorate.current().uuid()}")
+                await asyncio.sleep(delay_s)
+                await services.aio[name](name)
 
     async def order() -> None:
-        await asyncio.gather(book("ship", 10), book("charge", 1))
+        await asyncio.gather(book("ship", 100), book("charge", 10))
 
-    effect = "continue at `a_ship`, and repeat `a_charge`, which may not have been undone"
-    check_needs_choice(cluster, services.fail(order), effect)
+    services.fail(order).retry().result()
+    reservations = [entry for entry in services.ledger if entry.startswith("reserve")]
+    assert sorted(entry.split()[1] for entry in set(reservations)) == ["charge"] * 2 + ["ship"] * 3
+    assert len(reservations) == 5
 
 
 # --- messages
@@ -770,8 +534,7 @@ def test_retry_never_waits_for_an_approval_that_was_given(
 
     def order() -> list[int]:
         approvals = [] if is_in_saga else [read_approval(), read_approval()]
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
+        with quorate.saga():
             services.sync["reserve"]()
             approvals = approvals or [read_approval(), read_approval()]
             services.sync["ship"]()
@@ -785,7 +548,8 @@ def test_retry_never_waits_for_an_approval_that_was_given(
             assert handle.update(REQUEST, number, key=f"approval-{number}") == 0
     handle.exception()
     services.down = {"reserve"}  # The first retry fails before it has read the approvals in the saga again.
-    services.await_failure(handle.retry(from_=from_))
+    assert read_advice(handle)[1] == ("failure" if is_in_saga else None)
+    services.await_failure(handle.retry(from_=from_ or ("failure" if is_in_saga else None)))
     assert handle.retry(from_=from_).result() == [1, 2]
     if message == "update":
         assert handle.update(REQUEST, 2, key="approval-2") == 0
@@ -811,7 +575,7 @@ def test_reply_after_the_error_needs_a_choice_and_stands(cluster: Cluster, servi
         handle.update(REQUEST, 1, key="click")
 
 
-@pytest.mark.parametrize("from_", [None, "start"])
+@pytest.mark.parametrize("from_", ["failure", "start"])
 def test_signal_of_a_child_that_runs_again_arrives_once(cluster: Cluster, services: Services, from_: Any) -> None:
     @quorate.workflow("pick")
     def pick() -> None:
@@ -821,8 +585,7 @@ def test_signal_of_a_child_that_runs_again_arrives_once(cluster: Cluster, servic
 
     def order() -> list[int]:
         items = []
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
+        with quorate.saga():
             pick()
             with contextlib.suppress(TimeoutError):
                 while True:
@@ -830,6 +593,7 @@ def test_signal_of_a_child_that_runs_again_arrives_once(cluster: Cluster, servic
             services.sync["ship"]()
         return sorted(items)
 
+    pick.compensation(quorate.step("put_back")(lambda: None))
     cluster.register(pick)
     handle = services.start(order)
     handle.signal(APPROVAL, 8)
@@ -839,8 +603,7 @@ def test_signal_of_a_child_that_runs_again_arrives_once(cluster: Cluster, servic
 @pytest.mark.parametrize("from_", [None, "start"])
 def test_published_versions_only_rise(services: Services, from_: Any) -> None:
     def order() -> None:
-        with quorate.saga() as undo:
-            undo(services.sync["release"])
+        with quorate.saga():
             services.sync["reserve"]()
             STAGE.set("reserved")
             try:

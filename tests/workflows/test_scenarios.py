@@ -75,6 +75,14 @@ async def inline_async(name: str) -> str:
     return Outside.call(name)
 
 
+@quorate.step("t.owe")
+def owe(name: str, seconds: float = 0) -> None:
+    """Do nothing, so that the only effect is that of the compensation, `work(name, seconds)`."""
+
+
+owe.compensation(work)
+
+
 @dataclasses.dataclass
 class Style:
     """Selects the sync or the async version of a scenario's workflow."""
@@ -93,7 +101,7 @@ class Style:
 @pytest.fixture(params=["sync", "async"])
 def style(request: pytest.FixtureRequest, cluster: Cluster) -> Style:
     Outside.cluster, Outside.broken = cluster, set()
-    cluster.register(work, work_async)
+    cluster.register(work, work_async, book_travel, cancel_travel, book_room)
     return Style(cluster, request.param == "async")
 
 
@@ -351,18 +359,40 @@ def test_11_except_clause_matches_before_and_after_a_replay(cluster: Cluster, st
     assert "visa was declined with 51" in first
 
 
+@quorate.task("t.book_travel")
+def book_travel(part: str) -> None:
+    Outside.call(part)
+
+
+@book_travel.compensation
+@quorate.task("t.cancel_travel")
+def cancel_travel(part: str) -> None:
+    Outside.call(f"undo {part}")
+
+
+@quorate.task("t.book_room")
+async def book_room(part: str) -> None:
+    Outside.call(part)
+
+
+@book_room.compensation
+@quorate.step("t.cancel_room")
+async def cancel_room(part: str) -> None:
+    Outside.call(f"undo {part}")
+
+
 def trip() -> None:
-    with quorate.saga() as undo:
-        for part in ("flight", "hotel", "car"):
-            undo(inline if part == "hotel" else work, f"undo {part}")
-            work(part)
+    with quorate.saga():
+        book_travel("flight")
+        book_room.submit("hotel").result()
+        book_travel("car")
 
 
 async def trip_async() -> None:
-    async with quorate.saga() as undo:
-        for part in ("flight", "hotel", "car"):
-            undo(inline_async if part == "hotel" else work_async, f"undo {part}")
-            await work_async(part)
+    async with quorate.saga():
+        await book_travel.submit("flight")
+        await book_room("hotel")
+        await book_travel.submit("car")
 
 
 @pytest.mark.parametrize(
@@ -429,16 +459,16 @@ def test_14_cancellation_reaches_grandchildren_but_not_detached_tasks(cluster: C
 
 
 def original() -> str:
-    with quorate.saga() as undo:
-        undo(work, "refund")
+    with quorate.saga():
+        owe("refund")
         work("charge")
         quorate.sleep(DAY)
         return work("ship")
 
 
 async def original_async() -> str:
-    async with quorate.saga() as undo:
-        undo(work_async, "refund")
+    async with quorate.saga():
+        owe("refund")
         await work_async("charge")
         await asyncio.sleep(DAY)
         return await work_async("ship")
@@ -446,16 +476,16 @@ async def original_async() -> str:
 
 def test_15_divergent_replay_starts_nothing_and_completes_after_a_rollback(cluster: Cluster, style: Style) -> None:
     def changed() -> str:
-        with quorate.saga() as undo:
-            undo(work, "refund")
+        with quorate.saga():
+            owe("refund")
             work("screen")
-            return original()
+            return work("charge")
 
     async def changed_async() -> str:
-        async with quorate.saga() as undo:
-            undo(work_async, "refund")
+        async with quorate.saga():
+            owe("refund")
             await work_async("screen")
-            return await original_async()
+            return await work_async("charge")
 
     handle = style.deploy(original, original_async).submit()
     cluster.run(HOUR)

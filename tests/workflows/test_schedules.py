@@ -23,10 +23,11 @@ def reset() -> Iterator[None]:
 
 
 @quorate.step("runs.reserve")
-def reserve() -> None:
+def reserve(duration_s: float) -> None:
     events.append("reserved")
 
 
+@reserve.compensation
 @quorate.task("runs.release", retry=quorate.Retry(max=0))
 def release(duration_s: float) -> None:
     if "release" in broken:
@@ -37,9 +38,8 @@ def release(duration_s: float) -> None:
 
 @quorate.workflow("runs.booking")
 def booking(cleanup_s: float) -> None:
-    with quorate.saga() as undo:
-        reserve()
-        undo(release, cleanup_s)
+    with quorate.saga():
+        reserve(cleanup_s)
         never.get()
 
 

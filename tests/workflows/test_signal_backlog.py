@@ -16,6 +16,7 @@ from tests.workflows.test_scenarios import (
     inline,
     inline_async,
     message,
+    owe,
     set_journal_limit,
     style,
     work,
@@ -41,16 +42,16 @@ def test_unread_signals_block_neither_calls_nor_the_awaited_signal(
     cluster: Cluster, style: Style, is_cancelled: bool
 ) -> None:
     def flow() -> None:
-        with quorate.saga() as undo:
-            undo(work, "refund")
+        with quorate.saga():
+            owe("refund")
             quorate.sleep(DAY)
             work("charge")
             approval.get()
             inline("ship")
 
     async def flow_async() -> None:
-        async with quorate.saga() as undo:
-            undo(work, "refund")
+        async with quorate.saga():
+            owe("refund")
             await asyncio.sleep(DAY)
             await work_async("charge")
             await approval

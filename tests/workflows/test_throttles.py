@@ -22,6 +22,11 @@ def limit(key: str = "web", running: int = 1) -> dict[str, Any]:
     return {"key": key, "running": running}
 
 
+@quorate.step
+def begin(text: str, seconds: float = 0) -> None: ...
+
+
+@begin.compensation
 @quorate.task("throttles.note", retry=quorate.Retry(max=0))
 def note(text: str, seconds: float = 0) -> str:
     if text in broken:
@@ -42,8 +47,8 @@ def deploy(name: str, restarts: int = 0) -> str:
 
 @quorate.workflow("throttles.gate")
 def gate() -> None:
-    with quorate.saga() as undo:
-        undo(note, "undone", 2)
+    with quorate.saga():
+        begin("undone", 2)
         go.get()
 
 

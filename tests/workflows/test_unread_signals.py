@@ -275,14 +275,12 @@ def test_retry_of_a_saga_recovers_the_dropped_signals(cluster: Cluster, has_new_
     outage, booked = [True], []
 
     @quorate.step
-    def note(number: int | None) -> None:
-        if number is not None:
-            booked.append(number)
+    def note(number: int) -> None:
+        booked.append(number)
 
     @quorate.workflow("unread.saga")
     def saga() -> None:
-        with quorate.saga() as undo:
-            undo(note, None)
+        with quorate.saga():
             check()
         while True:
             note(event.get())
@@ -292,6 +290,7 @@ def test_retry_of_a_saga_recovers_the_dropped_signals(cluster: Cluster, has_new_
         if outage:
             raise ConnectionError
 
+    check.compensation(quorate.step("uncheck")(lambda: None))
     cluster.register(saga)
     send(cluster, saga, events(20))
     cluster.run(60)

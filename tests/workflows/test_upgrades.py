@@ -25,10 +25,12 @@ def charge(cents: int) -> int:
     return cents
 
 
+charge.compensation(charge)
+
+
 @quorate.workflow("upgrades.sale")
 def sale() -> int:
-    with quorate.saga() as undo:
-        undo(charge, -5)
+    with quorate.saga():
         cents = charge(5)
         quorate.sleep(60)
     return cents

@@ -86,6 +86,8 @@ def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
 def link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child: Task) -> None:
     """Give a new child its workflow's start rank and, if the child inherits it, the workflow's priority.
 
+    A compensation also learns which call it undoes.
+
     The start rank puts the children of older workflows first in the ready queue. The priority is taken from the
     workflow now, because it may have changed since the attempt began. `calls` has the write's `Called` records by ID,
     and `new` is the request from which `child` was created.
@@ -95,6 +97,7 @@ def link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child:
         return  # The task is not a child, but a detached task, for example.
     runtime = runtime_of(child)
     runtime.position = replace(runtime.position, start_rank=workflow.start_rank)
+    runtime.undoes = call.undoes
     runtime.inherits_priority = new.inherits_priority
     if new.inherits_priority:
         child.priority = effective_priority(workflow)

@@ -20,7 +20,8 @@ def outcome_of(store: Store, task: Task) -> Ended:
     """Describe an ended task for the journal of its workflow.
 
     `has_completed_calls` tells the parent that a child workflow without a result may have had effects that it has not
-    undone. It is assumed for a child that has restarted, because the earlier calls are no longer known.
+    undone. It is assumed for a child that has restarted, because the earlier calls are no longer known. A signal that
+    the child has read counts too, because it may confirm a call that the parent's saga undoes.
     """
     is_foreign = task.lineage is not None and task.lineage.parent_namespace != task.namespace
     error = task.error if task.state is FAILED else None
@@ -30,7 +31,8 @@ def outcome_of(store: Store, task: Task) -> Ended:
         # namespace, which the parent may have no right to see.
         failed_calls = failed_calls[-1:]
     record = store.workflows.journals.records.get(task.id)
-    has_restarted = record is not None and record.restarts > 0
+    has_history = record is not None and (record.restarts > 0 or bool(record.signals_read))
+    point = retry_point_of(task)
     return Ended(
         task.id,
         task.result,
@@ -38,7 +40,7 @@ def outcome_of(store: Store, task: Task) -> Ended:
         peer=task.peer[:TEXT_MAX],
         namespace=task.namespace[:TEXT_MAX] if is_foreign else "",
         failed_calls=failed_calls,
-        has_completed_calls=task.state is not SUCCEEDED and (has_restarted or bool(retry_point_of(task).completed)),
+        has_completed_calls=task.state is not SUCCEEDED and (has_history or bool(point.completed or point.after_error)),
     )
 
 

@@ -23,6 +23,7 @@ from quorate.consensus.fsm.store.versions import versions_of
 from quorate.consensus.fsm.workflows import journals, signals, unread_signals, updates
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import (
+    CHANGED_CALL,
     CLOCK_RESET_MS,
     TEXT_MAX,
     CancelRequested,
@@ -245,7 +246,7 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
 
     If the peer keeps the function in memory (`is_cached`), record where, so that the next attempt needs no replay.
     """
-    if outcome.hold in RETRIED_HOLDS:  # A deploy may resolve these, so the workflow is tried again before it is held.
+    if outcome.hold in RETRIED_HOLDS or outcome.hold == CHANGED_CALL:  # The function was unwound, and has no status.
         stall(store, task, outcome.hold, outcome.reason)
         return
     record = start(store, task)
@@ -312,7 +313,7 @@ def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
 
     A task stalls if its code no longer matches its journal, for example. During a rolling deploy, a later attempt may
     well reach a peer with the right code. `hold` names the kind of problem, such as "diverged", and `reason` is the
-    message that describes it.
+    message that describes it. Only an operator can resolve `CHANGED_CALL`, so that holds the workflow at once.
     """
     transitions.stop(store, task)
     runtime = runtime_of(task)
@@ -322,9 +323,9 @@ def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
         store.workflows.journals.touch(task.id)
         record.waiting_for = reason
         record.hold = hold
-    task.reason = hold
+    task.reason = DIVERGED if hold == CHANGED_CALL else hold
     waited_ms = store.age - runtime.stalled_age
-    if waited_ms < DIVERGENCE_PATIENCE_MS:
+    if waited_ms < DIVERGENCE_PATIENCE_MS and hold != CHANGED_CALL:
         # Waiting for as long as the stall has lasted doubles the delay each time.
         delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
         transitions.mark_delayed(task, store.age + delay_ms)
@@ -461,6 +462,6 @@ def release(store: Store, task: Task, event: Released) -> None:
     end_stall(store, task)
     record = journals.find_open(store, task.id)
     if record is not None and record.version:
-        journals.append(store, record, event)
+        journals.append(store, record, replace(event, hold=record.hold))
         record.hold = ""
         record.waiting_for = None

@@ -193,7 +193,7 @@ class MakeReady(LogStruct, frozen=True, tag="ready"):
     task: TaskId
     not_before_ms: Ms | None = None
     skip: bool = False
-    """Whether a workflow omits the compensation whose failure caused the hold."""
+    """See `Released.skip`."""
     accept: Text = ""
     """See `Released.accept`."""
 

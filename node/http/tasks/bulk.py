@@ -54,6 +54,7 @@ from quorate.node.http.tasks.actions import check_accepted_name
 from quorate.node.http.tasks.purge import Purge
 from quorate.node.http.tasks.search import build_filter, find_ended_tasks, find_live_tasks
 from quorate.scheduling.model.failures import was_retried
+from quorate.scheduling.model.journal import CHANGED_CALL
 from quorate.scheduling.model.lifecycle import DIVERGED, WAITING, is_held
 from quorate.scheduling.model.retries import RetryEffect
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId, UniqueKey, unique_key_of
@@ -144,6 +145,8 @@ def _validate_request(body: BulkRequest, action: BulkScope) -> None:
         raise invalid_field("reason", "the field `reason` is allowed only for the action `cancel`")
     if body.accept and body.action != "ready":
         raise invalid_field("accept", "the field `accept` is allowed only for the action `ready`")
+    if body.skip and (body.action != "ready" or body.accept):
+        raise invalid_field("skip", "the field `skip` is allowed only for the action `ready`, and not with `accept`")
     if body.from_ and body.action != "retry":
         raise invalid_field("from", "the field `from` is allowed only for the action `retry`")
     state = State.BLOCKED if body.filter.state == WAITING else body.filter.state
@@ -287,6 +290,9 @@ class _BulkAction:
         return found
 
     def _is_skipped(self, task: Task) -> bool:
+        if self.body.skip:  # A compensation that has failed must not be skipped by accident.
+            workflow = self.service.peer.machine.workflows.get(task.id)
+            return not is_held(task) or workflow is None or workflow.hold != CHANGED_CALL
         if self.body.action == "ready":
             return not is_held(task) or (self.body.accept is not None and task.reason != DIVERGED)
         if task.runtime is None:
@@ -454,7 +460,7 @@ class _BulkAction:
         body = self.body
         start = {
             "cancel": partial(peer.propose, Cancel(task.id, body.reason)),
-            "ready": partial(peer.propose, MakeReady(task.id, None, accept=body.accept or "")),
+            "ready": partial(peer.propose, MakeReady(task.id, None, body.skip, body.accept or "")),
             "priority": partial(peer.propose, SetPriority(task.id, body.priority or 0)),
         }[body.action]
         try:

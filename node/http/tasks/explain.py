@@ -32,7 +32,9 @@ from quorate.node.http.serialization import copy_fields, format_hlc, format_opti
 from quorate.node.http.task_info import current_reason, has_ended, read_timeline, render_pause, render_recovery
 from quorate.node.security.authorization import Caller
 from quorate.scheduling.model.hlc import wall_ms_of
+from quorate.scheduling.model.journal import CHANGED_CALL
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, VALUE_LOST, describe_hold
+from quorate.scheduling.model.retries import RetryEffect
 from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId, decode_timeline
 
@@ -112,6 +114,12 @@ class _Explainer:
         elif workflow is None:
             yield f"the handler has changed since a workflow called it: {cause}"
             yield "roll the code back or make the change compatible, or cancel the task"
+        elif workflow.hold == CHANGED_CALL:
+            yield f"the workflow is held, because {cause}"
+            yield "check in the external service whether the kept call has had an effect that is still right"
+            yield f"to keep the ID and any result of the changed call NAME, run `{ready} --accept NAME`"
+            yield f"to make it again with a new ID, or to go on without an omitted call, run `{ready} --skip`"
+            return
         else:
             yield f"the workflow has diverged from its journal, so it starts and compensates nothing: {cause}"
             yield "if the code has not changed, its body reads a changing value, such as the time or a random number"
@@ -292,12 +300,17 @@ class _Explainer:
         elif (effect := self.advice.effect) is None or not runtime.has_journal:
             yield f"retry it with `quorate task retry {task.id}`"
         else:
-            choice = "" if effect.needs is None else f" --from {effect.needs}"
+            yield from self._retry_effect(effect)
+
+    def _retry_effect(self, effect: RetryEffect) -> Iterator[str]:
+        retry = f"quorate task retry {self.task.id}"
+        if effect.from_start is None:
             yield f"a retry would {effect.description}"
-            advice = f"retry it with `quorate task retry {task.id}{choice}`"
-            if effect.needs == "failure":
-                advice += " if that is right, or with `--from start` to repeat every call"
-            yield advice
+            yield f"retry it with `{retry}{'' if effect.needs is None else f' --from {effect.needs}'}`"
+        else:
+            yield "a retry needs your choice"
+            yield f"`{retry} --from failure` would {effect.description}"
+            yield f"`{retry} --from start` would {effect.from_start}"
 
     def _time_limits(self) -> Iterator[str]:
         task = self.task

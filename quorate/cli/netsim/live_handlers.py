@@ -80,8 +80,18 @@ def _work(label: str, seconds: float) -> str:
         return run
 
 
-_step = quorate.step("chaos.step", retry=quorate.Retry(max=50))(_work)
-_child = quorate.task("chaos.child", retry=quorate.Retry(max=50))(_work)
+def _undo(label: str, seconds: float) -> str:
+    task, _, action = label.partition(" ")
+    return _work(f"{task} {_COMPENSATIONS[action]}", seconds)
+
+
+_COMPENSATIONS = {"reserve": "release", "charge": "refund"}
+_RETRY = quorate.Retry(max=50)
+_reserve = quorate.step("chaos.reserve", retry=_RETRY)(_work)
+_reserve.compensation(quorate.step("chaos.release", retry=_RETRY)(_undo))
+_charge = quorate.task("chaos.charge", retry=_RETRY)(_work)
+_charge.compensation(quorate.task("chaos.refund", retry=_RETRY)(_undo))
+_child = quorate.task("chaos.child", retry=_RETRY)(_work)
 _answer = quorate.Signal(SIGNAL_NAME, int)
 
 
@@ -90,11 +100,9 @@ def order(seconds: float, failures: int) -> dict[str, str]:
     """Run a saga that logs the outcomes that each of its attempts sees. With `failures`, it fails at the end."""
     seen: list[str] = []
     task = quorate.current().task
-    with _logged(ORDER, seen) as run, quorate.saga() as undo:
-        undo(_step, f"{task} release", seconds)
-        seen.append(_step(f"{task} reserve", seconds))
-        undo(_child, f"{task} refund", seconds)
-        seen.append(_child(f"{task} charge", seconds))
+    with _logged(ORDER, seen) as run, quorate.saga():
+        seen.append(_reserve(f"{task} reserve", seconds))
+        seen.append(_charge(f"{task} charge", seconds))
         quorate.sleep(seconds * 5)
         for _ in range(SIGNALS):
             try:

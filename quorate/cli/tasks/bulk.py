@@ -79,6 +79,8 @@ def _print_preview(preview: BulkPreviewInfo, *, err: bool = False) -> None:
     for group in preview.groups:
         if group.needs is not None:
             lines.append(f"With --from {group.needs}, {group.count} would {group.effect}")
+        if group.effect_from_start is not None:
+            lines.append(f"  With --from start instead, they would {group.effect_from_start}")
     click.echo("\n".join(lines), err=err)
 
 
@@ -172,12 +174,13 @@ def retry(connection: CliConnection, from_: RetryFrom | None, **options: Any) ->
 
 @bulk.command(epilog=examples("task bulk ready --queue imports"))
 @click.option("--accept", metavar="NAME", help="Let diverged workflows pass other arguments to the step or task NAME.")
+@click.option("--skip", is_flag=True, help="Make retried workflows forget the kept call that they changed or omitted.")
 @with_options(_SELECTION)
-def ready(connection: CliConnection, accept: str | None, **options: Any) -> None:
+def ready(connection: CliConnection, accept: str | None, skip: bool, **options: Any) -> None:
     """Allow matching held tasks to run."""
-    if accept and not options["state_reason"]:
-        options |= {"state_reason": "diverged", "everything": False}  # `--accept` alone is then a sufficient filter.
-    _execute(connection, "ready", options, accept=accept)
+    if (accept or skip) and not options["state_reason"]:
+        options |= {"state_reason": "diverged", "everything": False}  # The option alone is then a sufficient filter.
+    _execute(connection, "ready", options, accept=accept, skip=skip)
 
 
 @bulk.command(epilog=examples("task bulk set-priority 50 --label customer=acme"))

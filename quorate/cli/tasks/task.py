@@ -132,7 +132,7 @@ def _is_bookkeeping(entry: dict[str, Any]) -> bool:
 def _describe_entry(entry: dict[str, Any], names: dict[str, Any]) -> dict[str, Any]:
     """Return the row of a journal entry. `names` has the names of the calls by ID, and of the signals by number."""
     row = entry | {"result": entry.get("value"), "name": entry.get("name") or names.get(entry.get("call", ""))}
-    row["event"] = "compensation" if "compensates" in row else row.get("outcome") or row.get("kind", row["event"])
+    row["event"] = "compensation" if "undoes" in row else row.get("outcome") or row.get("kind", row["event"])
     if entry["event"] == "observed":
         row["event"] = OBSERVED_EVENTS[entry["kind"]]
         if entry["kind"] in ("signal", "result"):
@@ -325,7 +325,7 @@ def read(
 @task.command(epilog=examples("task ready 01JD2X5Q8ZK4M7N9P3R6T1V0WB"))
 @click.argument("task_id", metavar="ID", type=trust_selector)
 @click.option("--not-before", metavar="TIME", help="New earliest start time, such as 2026-11-20T18:00:00Z.")
-@click.option("--skip", is_flag=True, help="Make a workflow omit the compensation that has failed.")
+@click.option("--skip", is_flag=True, help="Omit a failed compensation, or forget a call that a retry has changed.")
 @click.option("--accept", metavar="NAME", help="Let a diverged workflow pass other arguments to the step or task NAME.")
 def ready(connection: CliConnection, task_id: str, not_before: str | None, skip: bool, accept: str | None) -> None:
     """Allow a held task to run."""

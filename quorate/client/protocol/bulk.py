@@ -64,6 +64,8 @@ def build_bulk_request(action: BulkAction, filters: Mapping[str, Any], **argumen
     # `from` is a keyword in Python, so the argument for this field has a trailing underscore.
     if (choice := arguments.pop("from_", None)) is not None:
         options["from"] = choice
+    if arguments.pop("skip", False):
+        options["skip"] = True
     return {"action": action, "filter": selector, "limit": DEFAULT_LIMIT, **options, **arguments}
 
 

@@ -111,6 +111,7 @@ class AsyncBulk(AsyncResource):
         *,
         from_: RetryFrom | None = None,
         accept: str | None = None,
+        skip: bool = False,
         **filters: Unpack[BulkFilters],
     ) -> BulkPreviewInfo:
         """Count the tasks that a bulk action would change or refuse, without changing anything.
@@ -119,6 +120,7 @@ class AsyncBulk(AsyncResource):
             action: "cancel", "retry", "ready", "priority" or "purge".
             from_: As for `retry`.
             accept: As for `ready`.
+            skip: As for `ready`.
             **filters: See `BulkFilters`.
 
         Returns:
@@ -126,7 +128,9 @@ class AsyncBulk(AsyncResource):
         """
         # The "priority" action requires a value. A preview does not apply it, so 0 serves as a placeholder.
         priority = 0 if action == "priority" else None
-        body = build_bulk_request(action, filters, dry_run=True, priority=priority, from_=from_, accept=accept)
+        body = build_bulk_request(
+            action, filters, dry_run=True, priority=priority, from_=from_, accept=accept, skip=skip
+        )
         # Counting may read the whole history. Declaring that as a large transfer makes the client wait for as long as
         # the peer answers liveness checks, instead of applying its usual timeout.
         response = await self._transport.send(_build_request(_PREVIEW, body)._replace(transfer_bytes=HISTORY_BYTES))
@@ -158,18 +162,22 @@ class AsyncBulk(AsyncResource):
         """
         return await self._apply(build_bulk_request("retry", filters, from_=from_))
 
-    async def ready(self, *, accept: str | None = None, **filters: Unpack[BulkFilters]) -> BulkReport:
+    async def ready(
+        self, *, accept: str | None = None, skip: bool = False, **filters: Unpack[BulkFilters]
+    ) -> BulkReport:
         """Allow the matching held tasks to run, as `client.ready` does for one task.
 
         Args:
             accept: The name of a step or task. It limits the action to diverged workflows, which then continue although
                 they now pass other arguments to their recorded calls of that name.
+            skip: Limit the action to the workflows whose retry has changed or omitted a kept call, and make them forget
+                that call. A changed call then runs with a new ID.
             **filters: See `BulkFilters`.
 
         Returns:
             The number of tasks with each outcome.
         """
-        return await self._apply(build_bulk_request("ready", filters, accept=accept))
+        return await self._apply(build_bulk_request("ready", filters, accept=accept, skip=skip))
 
     async def set_priority(self, priority: int, /, **filters: Unpack[BulkFilters]) -> BulkReport:
         """Change the priority of the matching unfinished tasks.
@@ -462,7 +470,8 @@ class AsyncTaskMethods(AsyncResource):
         Args:
             task: Task ID.
             not_before: New earliest start time, with a time zone.
-            skip: Make a workflow omit the compensation that has failed, instead of running it again.
+            skip: Make a workflow omit the compensation that has failed, instead of running it again. If a retry has
+                changed or omitted a kept call, forget that call, so that a changed one runs with a new ID.
             accept: The name of a step or task. A diverged workflow then continues although it now passes other
                 arguments to the calls of that name which it has recorded.
 

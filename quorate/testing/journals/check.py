@@ -153,6 +153,7 @@ class DeployChecker:
             context = create_context(journal.workflow.build_attempt(), journal.blobs, self.registry)
             run = dry_run(handler, context, entries, reads_ahead=not journal.has_ended)
             findings.problems += run.problems
+            findings.warnings += run.warnings
             if isinstance(run.outcome, Suspend):
                 findings.problems.append(run.outcome.reason)
                 return

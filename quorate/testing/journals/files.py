@@ -64,6 +64,7 @@ class SavedTask(msgspec.Struct, kw_only=True, omit_defaults=True):
     rollouts: tuple[str, ...] = ()
     args: Any
     has_recorded_arguments: bool = False
+    undoes: str | None = None
     results: list[SavedResult] = []
     """The results of the dependencies that the task receives."""
     awaits_results: bool = False
@@ -94,6 +95,7 @@ class SavedTask(msgspec.Struct, kw_only=True, omit_defaults=True):
             producers={TaskId(each.id): (each.handler, each.version) for each in self.results},
             lineage=Lineage(*ancestors) if self.parent or self.root else None,
             has_recorded_arguments=self.has_recorded_arguments,
+            undoes=self.undoes or "",
         )
 
 

@@ -81,7 +81,7 @@ def test_small_refund_needs_no_approval_and_waits_three_days(cluster: Cluster, a
 def test_refund_without_approval_is_compensated(cluster: Cluster, app: Any) -> None:
     with pytest.raises(TimeoutError, match="approval"):
         cluster.run(app.refund, "o-1", 25_000)
-    assert app.bank.booked == ["reserve", "release"]
+    assert app.bank.booked == ["reserve", "reverse reserve"]
 
 
 def test_tasks_and_steps_in_both_kinds_of_body(cluster: Cluster, app: Any) -> None:
@@ -99,11 +99,14 @@ def test_error_has_its_original_class(cluster: Cluster, app: Any) -> None:
     assert cluster.run(app.pay_or_postpone, "o-1") == "postponed"
 
 
-def test_failed_transfer_releases_the_money(cluster: Cluster, app: Any) -> None:
-    app.bank.refused.add("pay")
-    with pytest.raises(PermissionError):
-        cluster.run(app.transfer, "o-1", 100)
-    assert app.bank.booked == ["reserve", "reverse", "release"]
+def test_failed_sale_is_undone_and_can_be_retried(app: Any) -> None:
+    app.bank.refused.add("ship")
+    handle = app.sell.submit("o-1")
+    assert isinstance(handle.exception(), PermissionError)
+    assert app.bank.booked == ["charge", "repay"]
+    app.bank.refused.clear()
+    handle.retry().result()
+    assert app.bank.booked[2:] == ["charge", "ship"]
 
 
 def test_cleanup_runs_once_after_a_cancellation(cluster: Cluster, app: Any) -> None:

@@ -973,7 +973,6 @@ _ALL = (
         seeds=(("workflows", 1),),
         checkers=[("retries_repeat_nothing", runs.RETRIED_SAGA)],
     ),
-    Mutant(retries.overlook_undone_calls_before_saga, checkers=[("retries_repeat_nothing", runs.UNDONE_BEFORE_SAGA)]),
     Mutant(retries.replace_uncompensated_failures, checkers=[("retries_repeat_nothing", runs.LOST_RESPONSE)]),
     Mutant(retries.overlook_changed_arguments, checkers=[("retries_repeat_nothing", runs.LOST_RESPONSE_WITH_RESULT)]),
     Mutant(retries.inherit_error_position_from_child, checkers=[("retries_repeat_nothing", runs.FAILED_CHILD_SAGA)]),

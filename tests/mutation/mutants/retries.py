@@ -25,17 +25,12 @@ def _change_plan(patch: Patcher, change: Callable[[FailedRun, Raised], Raised]) 
 
 def overlook_calls_after_error(patch: Patcher) -> None:
     """Consider a retry safe, although the workflow has made a call after its error."""
-    patch.setattr(RetryPoint, "is_safe", property(lambda point: not (point.repeats or point.expired)))
+    patch.setattr(RetryPoint, "is_safe", property(lambda point: not (point.kept or point.repeats or point.expired)))
 
 
 def overlook_uncompensated_calls(patch: Patcher) -> None:
-    """Consider a retry safe, although it repeats a call of a saga that has no compensation."""
+    """Consider a retry safe, although it keeps a call of a saga that follows an undone call."""
     patch.setattr(RetryPoint, "is_safe", property(lambda point: not (point.after_error or point.expired)))
-
-
-def overlook_undone_calls_before_saga(patch: Patcher) -> None:
-    """Consider a retry safe, although it keeps the result of a call that a later saga has undone."""
-    _change_plan(patch, lambda _run, raised: replace(raised, point=replace(raised.point, maybe_undone=())))
 
 
 def inherit_error_position_from_child(patch: Patcher) -> None:
@@ -46,7 +41,8 @@ def inherit_error_position_from_child(patch: Patcher) -> None:
 def rewind_to_start_of_workflow(patch: Patcher) -> None:
     """Discard every call in a retry, including those before the failure."""
     _change_plan(
-        patch, lambda run, raised: replace(raised, repeated=(), discarded=tuple([call.id for call in run.calls]))
+        patch,
+        lambda run, raised: replace(raised, repeated=(), watched=(), discarded=tuple([call.id for call in run.calls])),
     )
 
 
@@ -57,20 +53,23 @@ def keep_ids_of_discarded_calls(patch: Patcher) -> None:
 
 def replace_uncompensated_failures(patch: Patcher) -> None:
     """Give a new ID to a failed call in a saga, although no compensation has undone it."""
-    _change_plan(patch, lambda _run, raised: replace(raised, repeated=(), discarded=raised.discarded + raised.repeated))
+    _change_plan(
+        patch,
+        lambda _run, raised: replace(raised, repeated=(), watched=(), discarded=raised.discarded + raised.repeated),
+    )
 
 
 def overlook_changed_arguments(patch: Patcher) -> None:
     """Give a new ID to a failed call in a saga if it receives the new result of an undone call."""
-    _change_plan(patch, lambda _run, raised: replace(raised, uncompensated=()))
+    _change_plan(patch, lambda _run, raised: replace(raised, watched=()))
 
 
 def keep_results_of_undone_calls(patch: Patcher) -> None:
     """Continue at the failed call of a saga, as if its compensations had undone nothing."""
 
     def change(run: FailedRun, _raised: Raised) -> Raised:
-        compensations = tuple([call.id for call in run.calls if call.record.compensates])
-        return replace(plan_rewind(dataclasses.replace(run, compensated=())), discarded=compensations)
+        compensations = tuple([call.id for call in run.calls if call.record.undoes])
+        return replace(plan_rewind(dataclasses.replace(run, failed_sagas=())), discarded=compensations)
 
     _change_plan(patch, change)
 

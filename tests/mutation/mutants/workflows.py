@@ -17,7 +17,6 @@ from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.handler_rpc import RpcResponse
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.node.workflows.actions import Action, Event, Proceed
-from quorate.node.workflows.body import Body
 from quorate.node.workflows.driver import Driver
 from quorate.node.workflows.execution import Execution
 from quorate.node.workflows.journal import JournalClient
@@ -41,6 +40,7 @@ from quorate.scheduling.workflows.observations import Observations
 from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.replay import Replay
 from quorate.scheduling.workflows.requested_calls import RequestedCalls
+from quorate.scheduling.workflows.rewind import SagaBlock
 from quorate.testing.workers import LockstepWorkers, WorkflowRun
 from tests.mutation.patch import Patcher
 from tests.mutation.scenarios.upgrades import TRIAL_LEVEL
@@ -267,10 +267,8 @@ def fire_timers_early(patch: Patcher) -> None:
 
 def compensate_in_order_of_registration(patch: Patcher) -> None:
     """Run the compensations of a saga from the first to the last."""
-    exit_saga = Body.exit_saga
-    patch.setattr(
-        Body, "exit_saga", lambda self, started, starts, raised: exit_saga(self, started, starts[::-1], raised)
-    )
+    list_to_undo = SagaBlock.list_to_undo
+    patch.setattr(SagaBlock, "list_to_undo", lambda block: list_to_undo(block)[::-1])
 
 
 def publish_replayed_values(patch: Patcher) -> None:

@@ -76,7 +76,7 @@ SCENARIOS = (
     runs.REVIVED,
     runs.REPORTED_ERROR,
     runs.RETRIED_SAGA,
-    runs.UNDONE_BEFORE_SAGA,
+    runs.LOST_RESPONSE_WITH_RESULT,
     runs.FAILED_CHILD_SAGA,
     runs.RETRIED_IN_BULK,
     runs.CANCELLED_SAGA,

@@ -71,6 +71,17 @@ def book(subject: str, action: str) -> str:
     return record(subject, action)
 
 
+@quorate.task("shop.charge")
+def charge(subject: str) -> str:
+    return record(subject, "charge")
+
+
+@charge.compensation
+@quorate.task("shop.refund")
+def refund(subject: str) -> str:
+    return record(subject, "refund")
+
+
 @quorate.step("shop.note")
 def note(subject: str, action: str) -> str:
     return record(subject, action)
@@ -119,9 +130,8 @@ def tick() -> None: ...
 def order(subject: str) -> str:
     """Wait for an approval inside a saga, which compensates if the shipment fails or the order is cancelled."""
     note(subject, "open")
-    with quorate.saga() as undo:
-        undo(book, subject, "refund")
-        book(subject, "charge")
+    with quorate.saga():
+        charge(subject)
         stage.set("charged")
         approver = approval.get(timeout=timedelta(days=1))
         ship(subject)

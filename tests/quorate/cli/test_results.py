@@ -22,10 +22,12 @@ def divide(by: int) -> float:
     return 1 / by
 
 
+divide.compensation(divide)
+
+
 @quorate.workflow("app.fail_to_compensate")
 def fail_to_compensate() -> None:
-    with quorate.saga() as undo:
-        undo(divide, 0)
+    with quorate.saga():
         divide(0)
 
 

@@ -66,10 +66,7 @@ async def test_json_preview_has_the_groups_of_each_choice(site: Site, run: Run) 
 
     assert await list_groups() == [(2, REPORTED_EFFECT, "failure"), (1, "continue at `ship`", None)]
     assert await list_groups("--from", "failure") == [(2, REPORTED_EFFECT, None), (1, "continue at `ship`", None)]
-    assert await list_groups("--from", "start") == [
-        (2, "start again, and repeat `charge` and `set_status`", None),
-        (1, "start again, and repeat `charge`", None),
-    ]
+    assert await list_groups("--from", "start") == [(3, "start again, and repeat `charge`", None)]
 
 
 async def test_bulk_retry_fails_until_the_operator_has_chosen(site: Site, run: Run) -> None:  # noqa: F811

@@ -12,6 +12,11 @@ from quorate.testing import Cluster
 approval = quorate.Signal("approval", bool)
 
 
+@quorate.step
+def begin() -> None: ...
+
+
+@begin.compensation
 @quorate.task("clients.undo")
 def undo_task() -> None:
     quorate.current().sleep(1)
@@ -31,8 +36,8 @@ def talk() -> None:
 
 @quorate.workflow("clients.nightly")
 def nightly() -> None:
-    with quorate.saga() as undo:
-        undo(undo_task)
+    with quorate.saga():
+        begin()
         approval.get()
 
 

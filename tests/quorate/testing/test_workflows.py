@@ -68,14 +68,18 @@ def test_waits_that_cannot_end_say_what_the_workflow_waits_for(cluster: Cluster)
 
 
 def test_wait_for_a_held_workflow_names_the_failed_compensation(cluster: Cluster) -> None:
+    @quorate.step("t.charge")
+    def charge() -> None: ...
+
+    @charge.compensation
     @quorate.step("t.refund")
     def refund() -> None:
         raise quorate.Fail("the bank is closed")
 
     @quorate.workflow
     def order() -> None:
-        with quorate.saga() as undo:
-            undo(refund)
+        with quorate.saga():
+            charge()
             raise quorate.Fail("out of stock")
 
     cluster.register(order)

@@ -113,5 +113,5 @@ def test_failure_drops_the_buffered_records_only_of_unrecorded_calls() -> None:
     replay.calls.cancel(timer)
     assert replay.patched("new")
     assert list(replay.write_buffer.records) == [timer.record, CallCancelled(timer.id), Patched("new")]
-    replay.describe_failure((), (), {})
+    replay.describe_failure((), ())
     assert list(replay.write_buffer.records) == [Patched("new")]

@@ -17,6 +17,7 @@ predicts for it alone.
 | `hostile.py` | The workflows that misbehave beside the programs |
 | `observation.py`, `comparison.py` | List the differences between the two runs |
 | `retries.py` | Retries a program at any moment, and checks that no effect is repeated or lost |
+| `ledgers.py` | Generates sagas, fails each at every call, and checks an external ledger after the retries |
 | `features.py` | Counts the pairs of features that have taken effect in the same run |
 | `shrinker.py` | Reduces a failing program to a short one |
 | `campaign.py` | Checks a range of seeds, for the tests and the command |

@@ -25,6 +25,7 @@ def silenced() -> Iterator[None]:
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "coroutine .* was never awaited")
             warnings.filterwarnings("ignore", "step .* changed its argument")
+            warnings.filterwarnings("ignore", "no call in the saga")
             yield
             gc.collect()
     finally:

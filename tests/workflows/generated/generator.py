@@ -367,7 +367,7 @@ class Generator:
             case "cleanup":
                 return s.Try(label, (statement,), cleanup=self._block(replace(place, is_cleanup=True, depth=3)))
             case "saga":
-                return s.Saga(label, (self._undo(place), statement))
+                return s.Saga(label, (self._undoable(place), statement))
             case "handler":
                 return s.Try(label, (statement,), "except Exception")
         return statement
@@ -409,7 +409,7 @@ class Generator:
         if not place.is_in_loop:
             rules[self._send] = 1 if place.is_root else 3
         if place.is_in_saga:
-            rules[self._undo] = 4
+            rules[self._undoable] = 4
         if place.is_root:
             rules[self._receive] = 2
         if place.is_root and not place.is_branch and not place.is_in_loop:
@@ -565,14 +565,17 @@ class Generator:
 
     def _saga(self, place: Place) -> s.Statement:
         place = replace(place, is_in_saga=True)
-        body = (self._undo(place), *self._block(place), *[self._raise(place)] * self._chance(0.3))
+        body = (self._undoable(place), *self._block(place), *[self._raise(place)] * self._chance(0.3))
         saga = s.Saga(self._label("s"), body)
         return s.Try(self._label("t"), (saga,), "except Exception") if self._chance(0.3) else saga
 
-    def _undo(self, place: Place) -> s.Statement:
+    def _undoable(self, place: Place) -> s.Statement:
+        return replace(self._call(place), undo=self._undo())
+
+    def _undo(self) -> s.Undo:
         behaviour: Behaviour = self._pick({"ok": 10, "declined": 2, "outage": 2, "flaky": 0.5})
         is_step = self._chance(0.4)
-        return s.Undo(self._label("u"), is_step, self._shape(place), behaviour, self._hours(0 if is_step else 0.3))
+        return s.Undo(self._label("u"), is_step, self._chance(0.3), behaviour, self._hours(0 if is_step else 0.3))
 
     def _children(self, place: Place, delay_probability: float) -> tuple[s.Call, ...]:
         count = self._random.randint(2, 3)
@@ -618,19 +621,19 @@ class RetryGenerator(Generator):
         super().__init__(random, focus, has_types=has_types)
         self._failures = {"ok": 10, "outage": random.choice([2, 4]), "declined": random.choice([0, 0, 0, 1])}
         self._emphasis = {"_saga": 1.5, "_child": 2}
-        self._pairs_compensations = self._chance(0.7)
+        self._compensates_all = self._chance(0.7)
         if self._chance(0.5):  # The result of the other programs depends on timing, and so cannot be compared.
             self._emphasis |= dict.fromkeys(("_timeout", "_first_of", "_send", "_raise", "_background"), 0)
 
     def _block(self, place: Place) -> s.Block:
-        block: s.Block = ()
-        for statement in super()._block(place):
-            if place.is_in_saga and self._pairs_compensations and isinstance(statement, s.Call):
-                block += (self._undo(place),)
-            block += (statement,)
-        return block
+        def add_compensation(statement: s.Statement) -> s.Statement:
+            is_plain_call = isinstance(statement, s.Call) and statement.workflow is None
+            return replace(statement, undo=self._undo()) if is_plain_call else statement  # type: ignore[type-var]
+
+        block = super()._block(place)
+        return tuple(map(add_compensation, block)) if place.is_in_saga and self._compensates_all else block
 
     def _saga(self, place: Place) -> s.Statement:
         place = replace(place, is_in_saga=True)
-        body = (self._undo(place), self._call(place), *self._block(place))
+        body = (self._undoable(place), *self._block(place))
         return s.Saga(self._label("s"), body)

@@ -394,6 +394,12 @@ class Function:
     def options(self, delay: int) -> Self:
         return replace(self, delay_hours=delay // HOUR)
 
+    def compensation(self, other: "Function", *, takes_result: bool = False) -> None:
+        vars(self.function)["compensation"] = other, takes_result
+
+    def compensation_with_result(self, other: "Function") -> None:
+        self.compensation(other, takes_result=True)
+
     def find(self, key: str) -> Any:
         return _call_external("find", lambda: SimpleNamespace(signal=functools.partial(_signal_root, f"key={key}")))
 
@@ -430,6 +436,9 @@ class Call:
             parent.raise_if_due()
         self.function, self.arguments, self.parent, self.compensates = function, arguments, parent, compensates
         self.label: str = function.function.__name__ if function.kind == "workflow" else arguments[0]
+        if compensates:
+            self.label = function.function.__name__.removeprefix("undo_")
+        self.is_undone = False
         self.number = len(world.calls)
         self.outcome: tuple[str, Any] | None = None
         self.delivered: asyncio.Future[None] = world.loop.create_future()
@@ -970,13 +979,6 @@ class Saga:
         self.calls: list[Call] = []
         self.branches: list[Branch] = []
         self._run = _RUN.get()
-        self._compensations: list[tuple[Function, tuple[Any, ...]]] = []
-        self._is_open = True
-
-    def __call__(self, function: Function, *arguments: Any) -> None:
-        if not self._is_open:
-            World.current.reject("a compensation is registered after the block of its saga")
-        self._compensations.append((function, arguments))
 
     def __enter__(self) -> Self:
         _SAGAS.set((*_SAGAS.get(), self))
@@ -1010,7 +1012,6 @@ class Saga:
 
     def _leave(self, error: BaseException | None) -> bool:
         _SAGAS.set(_SAGAS.get()[:-1])
-        self._is_open = False
         return error is not None and not isinstance(error, Restarted) and not self._run.world.is_over
 
     async def _compensate(self) -> None:
@@ -1031,7 +1032,13 @@ class Saga:
             call.cancel()
         for call in self.calls:
             await _wait(call.delivered)
-        for function, arguments in reversed(self._compensations):
+        for undone in self.calls[::-1]:
+            assert undone.outcome is not None
+            function, takes_result = vars(undone.function.function).get("compensation", (None, False))
+            if function is None or undone.is_undone or (takes_result and undone.outcome[0] != "succeeded"):
+                continue
+            undone.is_undone = True
+            arguments = (undone.outcome[1], *undone.arguments) if takes_result else undone.arguments
             call = Call(function, arguments, self._run, compensates=True)
             self._run.world.note("compensation")
             await _wait(call.delivered)

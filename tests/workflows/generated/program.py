@@ -28,7 +28,6 @@ from tests.workflows.generated.statements import (
     Receive,
     Restart,
     Scope,
-    Undo,
     Workflow,
     indent,
     render_block,
@@ -191,7 +190,7 @@ class Program:
         scope = Scope(set(), {}, has_laps=any(isinstance(node, Restart) for node in nodes))
         extra = ["extra: int = 7"] * (change.kind == "new parameter with a default")
         workflows = [line for each in reversed(self.workflows) for line in self._render_workflow(each, scope, extra)]
-        lines = [line for each in sorted(scope.functions) for line in _render_function(each, extra)]
+        lines = [line for each in sorted(scope.functions, key=repr) for line in _render_function(each, extra)]
         lines += [line for declaration in scope.declarations.values() for line in declaration]
         lines.append('number = quorate.Signal("number", int)')
         if any(isinstance(node, Answer) for node in nodes):
@@ -209,7 +208,7 @@ class Program:
         body = [f'begin("{workflow.name}"{", lap" * scope.has_laps})']
         if workflow.takes_order:
             body.append(scope.see(workflow.name, "order"))
-        elif any(isinstance(node, Call | Undo) and node.takes_order for node in nodes):
+        elif any(isinstance(node, Call) and node.takes_order for node in nodes):
             if self.has_generated_default:
                 raise UndefinedError("a body that creates a generated default is not deterministic")
             body.append("order = make(1)")
@@ -260,6 +259,24 @@ def _render_function(function: Function, extra: list[str]) -> list[str]:
         f'@quorate.{kind}(APP + ".{function.name}", {options})',
         f"{'async ' * function.is_async}def {function.name}({', '.join(parameters)}) -> {result}:",
         *indent(body),
+        *_render_compensation(function, parameters, result),
+    ]
+
+
+def _render_compensation(function: Function, parameters: list[str], result: str) -> list[str]:
+    if (undo := function.undo) is None:
+        return []
+    name = f"undo_{undo.label}"
+    is_async = undo.is_step and function.is_async
+    kind, options = ("step", "retry=RETRY") if undo.is_step else ("task", "retry=RETRY, timeout=TIMEOUT")
+    parameters = [f"result: {result}"] * undo.takes_result + parameters
+    argument = "result" if undo.takes_result else "order" if function.takes_order else "label"
+    delay = f".options(delay={undo.hours} * HOUR)" if undo.hours and not undo.is_step else ""
+    return [
+        f'@quorate.{kind}(APP + ".{name}", {options})',
+        f"{'async ' * is_async}def {name}({', '.join(parameters)}) -> str:",
+        *indent(["await pause()"] * is_async + [f'return execute("{undo.label}", "{undo.behaviour}", {argument})']),
+        f"{function.name}.compensation{'_with_result' * undo.takes_result}({name}{delay})",
     ]
 
 

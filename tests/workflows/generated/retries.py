@@ -40,10 +40,10 @@ FIRST_EXTRA_VALUE = 5_000
 
 
 class Position(NamedTuple):
-    """Where a call stands in one workflow. `sagas` has the compensations of each enclosing saga, innermost first."""
+    """Where a call stands in one workflow, and the label of its compensation if it has one and is in a saga."""
 
-    call: str
-    sagas: tuple[frozenset[str], ...] = ()
+    is_in_saga: bool = False
+    compensation: str = ""
     handles_error: bool = False
 
 
@@ -64,14 +64,14 @@ class Effect(NamedTuple):
 
 def _list_sites(node: Any, here: Position, outer: Site) -> Iterator[tuple[str, Site]]:
     if isinstance(node, s.Call | s.Work):
-        site = Site((here._replace(call=node.label), *outer.positions), outer.times)
+        undo = node.undo if isinstance(node, s.Call) and here.is_in_saga else None
+        site = Site((here._replace(compensation=undo.label if undo else ""), *outer.positions), outer.times)
         if isinstance(node, s.Call) and node.workflow is not None:
-            yield from _list_sites(node.workflow.body, Position(""), site)
+            yield from _list_sites(node.workflow.body, Position(), site)
         else:
             yield node.label + " ended" * isinstance(node, s.Work), site
     elif isinstance(node, s.Saga):
-        compensations = frozenset(_list_compensations(node.body))
-        yield from _list_sites(node.body, here._replace(sagas=(compensations, *here.sagas)), outer)
+        yield from _list_sites(node.body, here._replace(is_in_saga=True), outer)
     elif isinstance(node, s.Try):
         yield from _list_sites(node.body, here, outer)
         yield from _list_sites((node.handler, node.cleanup), here._replace(handles_error=True), outer)
@@ -80,14 +80,6 @@ def _list_sites(node: Any, here: Position, outer: Site) -> Iterator[tuple[str, S
     else:
         for child in _list_children(node):
             yield from _list_sites(child, here, outer)
-
-
-def _list_compensations(node: Any) -> Iterator[str]:
-    if isinstance(node, s.Undo):
-        yield node.label
-    elif not isinstance(node, s.Saga | s.Workflow):
-        for child in _list_children(node):
-            yield from _list_compensations(child)
 
 
 def _list_children(node: Any) -> tuple[Any, ...]:
@@ -180,11 +172,14 @@ class _Operator:
         return self._cluster.info(self._application.root)
 
     def _attend(self) -> bool:
-        """Repeat or skip the compensations that have failed, and return whether there were any."""
-        if not self._unreliable_compensations:
+        """Repeat or skip failed compensations, skip changed calls, and return whether there were any."""
+        if not self._unreliable_compensations and not self.retries:
             return False
         held = [each for each in self._cluster.tasks() if each.state == "held" or each.reason == "diverged"]
         for info in held:
+            if info.workflow is not None and info.workflow.has_changed_call:
+                self._cluster.ready(info.id, skip=True)
+                continue
             if info.reason != "needs_intervention":
                 raise ScriptError(f"{info.handler} is {info.reason}: {self._cluster.why(info.id).explanation}")
             self._outside.repaired.update(self._unreliable_compensations)
@@ -277,7 +272,7 @@ def check_retries(program: Program, prediction: Prediction) -> list[Difference]:
     outside = application.outside
     effects = [Effect(outside.executions[at].label, at) for at in outside.successes.values()]
     laps = 1 + max([node.times for node in s.walk(program) if isinstance(node, s.Restart)], default=0)
-    sites = dict(_list_sites(program.root.body, Position(""), Site((), laps)))
+    sites = dict(_list_sites(program.root.body, Position(), Site((), laps)))
     executions = [Effect(execution.label, at) for at, execution in enumerate(outside.executions)]
     differences = list(_check_repetitions(sites, effects, executions, operator.retries))
     differences += [Difference("repeated call", f"{label} ran again with the same ID") for label in outside.repeated]
@@ -288,7 +283,7 @@ def check_retries(program: Program, prediction: Prediction) -> list[Difference]:
     if is_predictable and outcome[0] != "timed out" and not has_failed_unrepaired:
         if outcome[0] != "succeeded":
             return [*differences, Difference("outcome", f"got {outcome} after the retries {operator.retries}")]
-        differences += _check_completeness(sites, effects, executions, prediction)
+        differences += _check_completeness(sites, effects, prediction)
         differences += _check_messages(program, outside.seen, prediction)
     return differences
 
@@ -298,7 +293,6 @@ def _check_repetitions(
 ) -> Iterator[Difference]:
     """Find the effects that exceed one pass through the program. Each needs a choice or a compensation of its own."""
     earlier: defaultdict[str, list[int]] = defaultdict(list)
-    owners: dict[Effect, str] = {}
     for label, at in effects:
         if (site := sites.get(label)) is None:
             continue
@@ -310,32 +304,21 @@ def _check_repetitions(
             # A child workflow that has returned may have left this call running, until after the latest retry.
             since = max([moment - 1 for moment, _ in retries if moment <= since], default=since)
         choices = {choice for moment, choice in retries if since < moment <= at}
-        may_be_discarded = any(position.sagas or position.handles_error for position in site.positions)
+        may_be_discarded = any(position.handles_error for position in site.positions)
         if "start" in choices or ("failure" in choices and may_be_discarded):
             continue
         # A compensation may precede the effect of a cancelled call that was already running.
         start = max([moment for moment, _ in retries if moment <= since], default=0)
-        compensations = (
-            (execution, position.call)
-            for position in site.positions
-            for saga in position.sagas
-            for execution in executions[start:at]
-            if execution.label in saga and owners.get(execution, position.call) == position.call
-        )
-        if (found := next(compensations, None)) is None:
+        if all(execution.label != site.positions[0].compensation for execution in executions[start:at]):
             yield Difference("repeated effect", f"{label} took effect again after retries with the choices {choices}")
-        else:
-            owners[found[0]] = found[1]
 
 
-def _check_completeness(
-    sites: dict[str, Site], effects: list[Effect], executions: list[Effect], prediction: Prediction
-) -> Iterator[Difference]:
-    """Check that each predicted call has taken effect, and has done so again after any compensation of its saga."""
+def _check_completeness(sites: dict[str, Site], effects: list[Effect], prediction: Prediction) -> Iterator[Difference]:
+    """Check that each predicted call has taken effect, and has done so again after any success of its compensation."""
     predicted = Counter([label for label, _ in prediction.observation.effects])
     for label, site in sites.items():
-        compensations = {each for position in site.positions for saga in position.sagas for each in saga}
-        undone_at = max([at for each, at in executions if each in compensations and site.times == 1], default=-1)
+        compensation = site.positions[0].compensation
+        undone_at = max([at for each, at in effects if each == compensation and site.times == 1], default=-1)
         count = sum([each == label and at > undone_at for each, at in effects])
         if count < predicted[label]:
             yield Difference("missing effect", f"{label} is in effect {count} times, expected {predicted[label]}")

@@ -17,16 +17,29 @@ Shape = Literal["act", "fetch", "send", "amend"]
 """What a task or step does with an `Order`: nothing, return one, take one, or both."""
 
 
+@dataclass(frozen=True)
+class Undo:
+    """The compensation of a call. The operator skips a declined one, and repeats one after an outage."""
+
+    label: str
+    is_step: bool = False
+    takes_result: bool = False
+    behaviour: Behaviour = "ok"
+    hours: int = 0
+
+
 class Function(NamedTuple):
     """A task or step that a program declares."""
 
     shape: Shape
     is_step: bool
     is_async: bool
+    undo: Undo | None = None
 
     @property
     def name(self) -> str:
-        return self.shape + "_step" * self.is_step + "_async" * self.is_async
+        suffix = "" if self.undo is None else f"_{self.undo.label}"
+        return self.shape + "_step" * self.is_step + "_async" * self.is_async + suffix
 
     @property
     def takes_order(self) -> bool:
@@ -49,7 +62,6 @@ class Scope:
     has_laps: bool
     is_async: bool = False
     is_branch: bool = False
-    undo: str = ""
     counter: str = ""
     """The variable of the enclosing loop."""
 
@@ -116,6 +128,7 @@ class Call(Statement):
         hours: The delay of a child.
         timeout_hours: The timeout of a synchronous wait for the handle.
         workflow: The child workflow to call instead of a task.
+        undo: The compensation of the task or step.
     """
 
     label: str
@@ -125,6 +138,7 @@ class Call(Statement):
     hours: int = 0
     timeout_hours: int = 0
     workflow: Workflow | None = None
+    undo: Undo | None = None
 
     @property
     def is_step(self) -> bool:
@@ -143,7 +157,7 @@ class Call(Statement):
             name = self.workflow.name
             arguments = ", ".join(["order"] * self.takes_order + ["lap"] * scope.has_laps)
         else:
-            function = Function(self.shape, self.is_step, scope.is_async and self.how in ("call", "step"))
+            function = Function(self.shape, self.is_step, scope.is_async and self.how in ("call", "step"), self.undo)
             scope.functions.add(function)
             name, arguments = function.name, function.render_arguments(self.label, self.behaviour)
         options = f".options(delay={self.hours} * HOUR)" if self.hours and not self.is_step else ""
@@ -354,32 +368,7 @@ class Saga(Statement):
     body: Block = ()
 
     def render(self, scope: Scope) -> list[str]:
-        undo = f"undo_{self.label}"
-        header = f"{'async ' * scope.is_async}with quorate.saga() as {undo}:"
-        return render_suite(header, self.body, replace(scope, undo=undo))
-
-
-@dataclass(frozen=True)
-class Undo(Statement):
-    """Register a compensation. The operator skips a declined one, and repeats one after an outage."""
-
-    label: str
-    is_step: bool = False
-    shape: Shape = "act"
-    behaviour: Behaviour = "ok"
-    hours: int = 0
-
-    @property
-    def takes_order(self) -> bool:
-        return self.shape in ("send", "amend")
-
-    def render(self, scope: Scope) -> list[str]:
-        if not scope.undo:
-            raise UndefinedError("a compensation is outside of any saga")
-        function = Function(self.shape, self.is_step, scope.is_async and self.is_step)
-        scope.functions.add(function)
-        options = f".options(delay={self.hours} * HOUR)" if self.hours and not self.is_step else ""
-        return [f"{scope.undo}({function.name}{options}, {function.render_arguments(self.label, self.behaviour)})"]
+        return render_suite(f"{'async ' * scope.is_async}with quorate.saga():", self.body, scope)
 
 
 # --- Synchronous bodies only ---

@@ -59,7 +59,9 @@ RETRY_WITH_UPDATES = Program(
 )
 RELEASE = s.Try("t1", (s.Call("c2"),), cleanup=(s.Call("c3", hours=3), s.Call("c4", "step")))
 PROGRAMS = {
-    "cancelled in finally": Program(main(s.Saga("s5", (s.Undo("u6"), RELEASE))), (Request(1, "cancellation"),)),
+    "cancelled in finally": Program(
+        main(s.Saga("s5", (s.Call("c7", undo=s.Undo("u6")), RELEASE))), (Request(1, "cancellation"),)
+    ),
     "timed out in the finally of a branch": Program(
         main(s.Parallel("p5", ((RELEASE, s.Call("c6")), (s.Call("c7", hours=2),)), "group"), is_async=True),
         (Request(1, "total timeout"),),

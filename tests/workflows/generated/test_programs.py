@@ -1,7 +1,6 @@
 """Generated programs behave on a cluster as the oracle predicts, and the generator finds and shrinks planted bugs."""
 
 import functools
-import inspect
 import subprocess
 import sys
 import uuid
@@ -14,12 +13,12 @@ import msgspec
 import pytest
 
 from quorate.node.handlers.context import Context
-from quorate.node.workflows.body import ChildHandle
+from quorate.node.workflows.body import Body, ChildHandle
+from quorate.node.workflows.loop import OpenSaga
 from quorate.scheduling.model.journal import Restart
 from quorate.scheduling.model.task import Attempt, AttemptOutcome, Failed
-from quorate.tasks import find_workflow
 from quorate.testing.workers import LockstepWorkers, WorkflowRun
-from quorate.workflows import Saga
+from tests.mutation.mutants.workflows import compensate_in_order_of_registration
 from tests.workflows.generated import statements
 from tests.workflows.generated.campaign import check_seeds
 from tests.workflows.generated.comparison import check, find_failure, silenced
@@ -78,16 +77,6 @@ def force_replays(program: Program) -> Program:
     return replace(program, forces_replays=True, eviction_probability=0)
 
 
-def compensate_in_order_of_registration(monkeypatch: pytest.MonkeyPatch) -> None:
-    register = Saga.__call__
-
-    def register_first(saga: Saga, /, *args: Any, **kwargs: Any) -> None:
-        register(saga, *args, **kwargs)
-        saga._starts.insert(0, saga._starts.pop())
-
-    monkeypatch.setattr(Saga, "__call__", register_first)
-
-
 def draw_another_uuid_in_each_replay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Context, "uuid", lambda context: uuid.UUID(int=context.fence))
 
@@ -143,22 +132,16 @@ def continue_stale_function(ending: type, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def compensate_on_eviction(monkeypatch: pytest.MonkeyPatch) -> None:
-    register, leave, latest = Saga.__call__, Saga._leave, dict[Saga, Callable[[], object]]()
+    exit_saga = Body.exit_saga
 
-    def register_and_note(saga: Saga, function: Any, /, *args: Any, **kwargs: Any) -> None:
-        register(saga, function, *args, **kwargs)
-        if inspect.isfunction(plain := inspect.unwrap(function)) and not inspect.iscoroutinefunction(plain):
-            latest[saga] = functools.partial(plain, *args, **kwargs)
+    def compensate_and_exit(body: Body, saga: OpenSaga, error: BaseException | None) -> Any:
+        for pending in saga.compensations.values() if body.execution._is_evicted else ():
+            if not pending.compensation.handler.is_async and not pending.compensation.takes_result:
+                with body.outside_body():
+                    pending.compensation.handler.function(**pending.request["args"])
+        return exit_saga(body, saga, error)
 
-    def compensate_and_leave(saga: Saga, error: BaseException | None) -> Any:
-        body = find_workflow()
-        if body is not None and body.execution._is_evicted and saga in latest:
-            with body.outside_body():
-                latest[saga]()
-        return leave(saga, error)
-
-    monkeypatch.setattr(Saga, "__call__", register_and_note)
-    monkeypatch.setattr(Saga, "_leave", compensate_and_leave)
+    monkeypatch.setattr(Body, "exit_saga", compensate_and_exit)
 
 
 def is_retried(_program: Program, prediction: Prediction) -> bool:

@@ -4,15 +4,21 @@ from collections.abc import Callable
 
 import pytest
 
+from quorate.scheduling.workflows.rewind import Sagas
 from tests.mutation.mutants import retries as bugs
 from tests.mutation.patch import Patcher
 from tests.workflows.generated import statements as s
 from tests.workflows.generated.campaign import check_seeds
 from tests.workflows.generated.comparison import check, silenced
+from tests.workflows.generated.ledgers import check_sagas
 from tests.workflows.generated.program import HOUR, Program, Request, Retry
 
 BATCH = 5
 SLOW_SEEDS = 40
+
+
+def keep_random_values(patch: Patcher) -> None:
+    patch.setattr(Sagas, "rewind", lambda _sagas, _raised: None)
 
 
 def retried(*statements: s.Statement, requests: tuple[Request, ...] = (), delay_s: float = 0) -> Program:
@@ -25,7 +31,7 @@ def outage(label: str, hours: int = 0) -> s.Call:
 
 def saga(name: str, *statements: s.Statement) -> s.Saga:
     """Return a saga that makes one compensated call before the statements."""
-    return s.Saga(name, (s.Undo(f"undo_{name}"), s.Call(f"first_{name}"), *statements))
+    return s.Saga(name, (s.Call(f"first_{name}", undo=s.Undo(f"undo_{name}")), *statements))
 
 
 def child(name: str, *statements: s.Statement) -> s.Call:
@@ -63,7 +69,7 @@ PROGRAMS = {
     ),
     "child that compensates while its parent is retried": retried(
         group(
-            (child("inner", s.Call("c1"), s.Saga("s2", (s.Undo("u3", hours=2), s.Call("c4"), s.Sleep(5)))),),
+            (child("inner", s.Call("c1"), s.Saga("s2", (s.Call("c4", undo=s.Undo("u3", hours=2)), s.Sleep(5)))),),
             (outage("c5", 1), outage("c6", 1)),
         )
     ),
@@ -101,6 +107,23 @@ def test_retried_programs_keep_the_promises(start: int) -> None:
         pytest.fail("\n\n".join(reports), pytrace=False)
 
 
+@pytest.mark.exhaustive
+@pytest.mark.parametrize(
+    "start", [0, *[pytest.param(start, marks=pytest.mark.slow) for start in range(BATCH, SLOW_SEEDS, BATCH)]]
+)
+def test_sagas_that_fail_at_every_call_leave_a_correct_ledger(start: int) -> None:
+    assert check_sagas(range(start, start + BATCH)).reports == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "plant", [bugs.overlook_uncompensated_calls, bugs.overlook_changed_arguments, keep_random_values]
+)
+def test_ledger_shows_planted_bug(plant: Callable[[Patcher], None], monkeypatch: pytest.MonkeyPatch) -> None:
+    plant(monkeypatch)
+    assert any("wrong ledger" in "".join(check_sagas(range(seed, seed + 1)).reports) for seed in range(200))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_named_program_keeps_the_promises(name: str) -> None:
@@ -112,7 +135,6 @@ def test_named_program_keeps_the_promises(name: str) -> None:
 @pytest.mark.parametrize(
     ("plant", "program", "kind"),
     [
-        (bugs.overlook_uncompensated_calls, UNCOMPENSATED_CALL, "repeated effect"),
         (bugs.rewind_to_start_of_workflow, SAGA_AFTER_CALL, "repeated effect"),
         (bugs.start_again_without_choice, SAGA_AFTER_CALL, "repeated effect"),
         (bugs.keep_results_of_undone_calls, SAGA_AFTER_CALL, "missing effect"),

@@ -237,10 +237,10 @@ def _add_counts(total: BulkPreviewInfo | BulkSummaryInfo, part: BulkPreviewInfo 
 
 
 def _merge_groups(groups: list[RetryGroupInfo]) -> list[RetryGroupInfo]:
-    counts = Counter[tuple[str, RetryFrom | None]]()
+    counts = Counter[tuple[str, RetryFrom | None, str | None]]()
     for group in groups:
-        counts[group.effect, group.needs] += group.count
-    return [RetryGroupInfo(count, effect, needs) for (effect, needs), count in counts.most_common()]
+        counts[group.effect, group.needs, group.effect_from_start] += group.count
+    return [RetryGroupInfo(count, *effect) for effect, count in counts.most_common()]
 
 
 def _describe_reasons(reasons: Mapping[str, int]) -> list[tuple[int, str]]:

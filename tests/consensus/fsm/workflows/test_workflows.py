@@ -198,7 +198,7 @@ def test_held_workflow_ignores_events_until_it_is_released(log: WorkflowHarness,
     log.signal()
     assert (log.state(1), log.task(1).reason, log.machine.count_parked(["default"])) == ("held", hold, {hold: 1})
     log.done(MakeReady(ONE, skip=True))
-    assert (log.state(1), log.events()[-1]) == ("ready", Released(True))
+    assert (log.state(1), log.events()[-1]) == ("ready", Released(True, hold=hold))
 
 
 def test_diverged_workflow_is_tried_again_for_ten_minutes_and_then_held(log: WorkflowHarness) -> None:

@@ -32,7 +32,7 @@ async def test_page_of_a_workflow_offers_the_retry_that_it_needs(site: Site) -> 
         page = await visitor.get(f"task?id={task}")
         assert effect in page.html
         assert "`" not in page.html
-        assert page.html.count('value="retry') == 1
+        assert page.html.count('value="retry') == (2 if button == "Retry from the failure" else 1)
         await visitor.press(page, button)
         assert state_of(site, task) is State.READY
         assert "was already retried" in (await visitor.press(page, button)).text
@@ -58,6 +58,7 @@ async def test_bulk_retry_leaves_the_workflows_that_need_a_choice(site: Site) ->
     assert "2 tasks will continue at <code>ship</code>." in page.html
     assert "1 task will continue at <code>reserve</code>." in page.html
     assert f"1 workflow would {REPORTED_EFFECT}." in page.html
+    assert "1 workflow would start again, and repeat <code>charge</code>." in page.html
     done = await visitor.press(page, "Retry 3 tasks")
     assert "Retried 3 tasks. Left 1 (a retry may not be safe" in done.text
     assert [task for task in [*safe, reported] if task in done.text] == safe
@@ -71,7 +72,7 @@ async def test_choice_is_previewed_before_it_is_applied(site: Site, scope: str) 
     fields = [("action", f"retry:{scope}"), *[("id", task) for task in tasks]]
     page = await visitor.post("confirm-tasks?state=failed", fields)
     from_start = await visitor.press(page, "Preview a retry from the start")
-    assert "1 task will start again, and repeat <code>charge</code>." in from_start.html
+    assert "2 tasks will start again, and repeat <code>charge</code>." in from_start.html
     assert "Retry 3 tasks?" in from_start.text
     from_failure = await visitor.press(page, "Preview a retry from the failure")
     assert f"1 task will {REPORTED_EFFECT}." in from_failure.html

@@ -17,7 +17,7 @@ from tests.polling import wait_until
 
 SAFE = RetryPoint("ship", completed=("charge",))
 COMPENSATED = RetryPoint("reserve")
-REPORTED = RetryPoint("ship", after_error=("set_status",), completed=("charge", "set_status"))
+REPORTED = RetryPoint("ship", after_error=("set_status",), completed=("charge",))
 REPORTED_EFFECT = "continue at `ship`, although `set_status` ran after the error"
 
 

@@ -249,7 +249,7 @@ ERROR = TaskError(
 )
 EVENTS: list[journal.JournalEvent] = [
     journal.Started(b"\xff" * 16, (5, 6)),
-    journal.Called(CALL, "timer", "sleep", "[1]", "shop.py:3", START_MS + 1, True, 2, '[{"n":"00"}]'),
+    journal.Called(CALL, "timer", "sleep", "[1]", "shop.py:3", START_MS + 1, CALL, 2, '[{"n":"00"}]'),
     journal.Ended(CALL, b"null", peer="a"),
     journal.Ended(CALL, b'{"b":[1],"a":2}'),
     journal.Ended(CALL, error=ERROR, retry_ms=0),
@@ -271,8 +271,8 @@ EVENTS: list[journal.JournalEvent] = [
     journal.Observed("signal", "3", is_verifiable=False),
     journal.Observed("argument", "note", b"null"),
     journal.Observed("result", CALL, b'{"id":1}', namespace="billing"),
-    journal.Raised(repeated=(CALL,), discarded=(CALL,), unordered=(CALL,), replies=(3,), reseeded_saga=1),
-    journal.Raised(repeated=(CALL,), uncompensated=((CALL, 1),)),
+    journal.Raised(repeated=(CALL,), discarded=(CALL,), unordered=(CALL,), replies=(3,), reseeded_sagas=("a",)),
+    journal.Raised(repeated=(CALL,), watched=(CALL,), reopened=(CALL,)),
     journal.Signalled("done", b"null", child=CALL),
     journal.Retried(),
 ]
