@@ -267,6 +267,7 @@ class Node:
         self.driver = EventLoopDriver(self._loop, self.peer, self._on_step_error)
         self._services.callback(self.driver.stop)
         self.peer.on_waiting = self.driver.wake
+        self.history.on_awaited_write = self.driver.wake
         self._damaged_files = DamagedFiles(self.me.data, self.disk)
         self._damaged_files.refresh()
         self.history.on_repaired = self._on_history_repaired

@@ -254,6 +254,9 @@ class HistoryPort(Protocol):
     def readable_index(self) -> int:
         """Return the log index up to which all finished tasks are durably stored in the history."""
 
+    def expedite(self) -> None:
+        """Write the waiting rows without delay, and then wake the peer, which applies no entries in the meantime."""
+
     def backlog(self) -> int:
         """Return the number of finished tasks that are still waiting to be written to disk."""
 

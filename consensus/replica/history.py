@@ -204,9 +204,11 @@ class HistoryBackfill:
         if self._was_full or (unwritten and self._replica.machine.elapsed - unwritten[0][1] >= MAX_UNWRITTEN_MS):
             self._forget_written()
             self._was_full = self._is_backlog_full()
-        return not unwritten or (
-            not self._was_full and self._replica.machine.elapsed - unwritten[0][1] < MAX_UNWRITTEN_MS
-        )
+        if not unwritten or (not self._was_full and self._replica.machine.elapsed - unwritten[0][1] < MAX_UNWRITTEN_MS):
+            return True
+        # A peer that catches up stops here after every few seconds of its log, so it cannot wait for a batch to fill.
+        self._history.expedite()
+        return False
 
     def write_due_at(self) -> float:
         """Return the time by which the history should have written more rows, or infinity if none are waiting."""

@@ -151,6 +151,9 @@ class SimHistory:
     def readable_index(self) -> int:
         return self._durable_index
 
+    def expedite(self) -> None:
+        """Leave the time of the flush to the simulation, which models a slow disk with it."""
+
     def backlog(self) -> int:
         return self._last_end - self._durable_end
 

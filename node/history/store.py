@@ -110,6 +110,9 @@ class SqliteHistory:
         self._pending_purges: deque[Spans] = deque()
         """Sequence number ranges of purged tasks that still have to be deleted from the database, oldest first."""
         self._in_flight: HistoryBatch | None = None
+        self._is_awaited = False
+        self.on_awaited_write: Callable[[], None] = lambda: None
+        """Called when the next write after `expedite` has completed."""
         self._timer: asyncio.TimerHandle | None = None
         self._floor: RetentionFloor | None = None
         self._is_prune_due = False
@@ -174,6 +177,11 @@ class SqliteHistory:
 
     def readable_index(self) -> int:
         return self._readable_index
+
+    def expedite(self) -> None:
+        self._is_awaited = True
+        if self._pending:
+            self._schedule_write(0)
 
     def backlog(self) -> int:
         return len(self._buffer)
@@ -468,7 +476,7 @@ class SqliteHistory:
     def _schedule_write(self, wait_s: float) -> None:
         if self._in_flight is not None or self._failure is not None or self._closed:
             return
-        if self._pending and _is_full(self._pending[0]):
+        if self._pending and (self._is_awaited or _is_full(self._pending[0])):
             self._submit_batch()
         elif self._timer is None:
             self._timer = self._loop.call_later(wait_s, self._submit_batch)
@@ -495,6 +503,9 @@ class SqliteHistory:
             self._is_prune_due = False
         if self._pending or self._is_prune_due:
             self._schedule_write(BATCH_WAIT_S if self._pending else PRUNE_PAUSE_S)
+        if self._is_awaited:
+            self._is_awaited = False
+            self.on_awaited_write()
 
     def _fail(self, error: HistoryError) -> None:
         if self._failure is None and not self._closed:

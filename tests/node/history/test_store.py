@@ -62,6 +62,20 @@ async def test_durable_log_index_advances_only_after_buffered_rows_are_written(h
     assert history.readable_index() == 7
 
 
+async def test_expedited_rows_do_not_wait_for_their_batch(
+    harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.node.history.store.BATCH_WAIT_S", 3_600)
+    history = harness.open()
+    woken = asyncio.Event()
+    history.on_awaited_write = woken.set
+    history.append(6, [row(1)])
+    history.advance(6)
+    history.expedite()
+    await asyncio.wait_for(woken.wait(), 60)
+    assert history.readable_index() == 6
+
+
 async def test_close_flushes_pending_rows(harness: HistoryHarness) -> None:
     history = harness.open()
     for end in range(1, 5001):
