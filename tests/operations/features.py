@@ -303,7 +303,6 @@ def schedules(site: Installation, name: str) -> Stages:
 
 
 # --- Coordination ---
-# These use new clients. After a restore, a client loses its session at its next renewal, even with later grants.
 
 
 def held_lock(site: Installation, name: str) -> Stages:
@@ -317,13 +316,12 @@ def held_lock(site: Installation, name: str) -> Stages:
 
     fence = wait_for(acquire, "the lock is granted")
     yield
-    with site.open_client() as client:
-        lock = client.lock(name, ttl=TIMEOUT_S, wait=0)
-        with pytest.raises(quorate.ConflictError):
-            lock.acquire()
-        lock.force_release(fence=fence, immediate=True)
-        with lock as grant:
-            assert grant.fence > max(fence, site.highest_fence)
+    lock = site.client.lock(name, ttl=TIMEOUT_S, wait=0)
+    with pytest.raises(quorate.ConflictError):
+        lock.acquire()
+    lock.force_release(fence=fence, immediate=True)
+    with lock as grant:
+        assert grant.fence > max(fence, site.highest_fence)
     yield
     assert not site.client.lock(name).info().holders
 
@@ -332,10 +330,9 @@ def other_primitives(site: Installation, name: str) -> Stages:
     """These have the same names in every batch, so each use continues from the tokens of the last one."""
     for _stage in range(2):
         with (
-            site.open_client() as client,
-            client.semaphore("gateway", 2, ttl=TIMEOUT_S) as permit,
-            client.election("head", name, ttl=TIMEOUT_S) as leadership,
-            quorate.standby(group="shop", task="mail", liveness_check_interval=TIMEOUT_S, client=client) as active,
+            site.client.semaphore("gateway", 2, ttl=TIMEOUT_S) as permit,
+            site.client.election("head", name, ttl=TIMEOUT_S) as leadership,
+            quorate.standby(group="shop", task="mail", liveness_check_interval=TIMEOUT_S, client=site.client) as active,
         ):
             assert min(permit.fence, leadership.fence, active.fence) > site.highest_fence
         yield

@@ -219,7 +219,7 @@ class Installation(SupervisedCluster):
         return list({entry["call_id"]: entry["action"] for entry in self.read_ledger(subject)}.values())
 
     def note_highest_fence(self) -> None:
-        with self.open_client() as client, client.lock("highest", ttl=TIMEOUT_S) as grant:
+        with self.client.lock("highest") as grant:
             assert grant.fence > self.highest_fence
         self.highest_fence = grant.fence
 

@@ -46,7 +46,7 @@ def arrive(store: Store, command: Arrive) -> Done:
     the command's lease and is not counted again. The result has the generation's number and state.
     """
     if command.lease:
-        store.leases.check_alive(command.lease)
+        store.leases.check_alive(command.lease, store.now.recovered_index)
     known = _find_arrival(store, command)
     # A repeated arrival gets its earlier answer, unless its party was lost and can still rejoin.
     if known is not None and command.key in known.keys:

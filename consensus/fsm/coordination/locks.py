@@ -59,7 +59,7 @@ def acquire(store: Store, command: Acquire) -> Done:
 
     If the owner already holds or waits for the first lock, the request is a retry or a reentrant acquisition.
     """
-    store.leases.check_alive(command.lease)
+    store.leases.check_alive(command.lease, store.now.recovered_index)
     name = command.names[0]
     now = store.now
     if (known := _find_ticket(store, command, name)) is not None:

@@ -92,7 +92,7 @@ def _record_of(store: Store, change: PutValue) -> KvRecord:
     if size > limit:
         raise Rejection("value_too_large", field="value", key=key, namespace=namespace, size=size, limit=limit)
     if change.session:
-        store.leases.check_alive(change.session)
+        store.leases.check_alive(change.session, store.now.recovered_index)
     until = store.age + change.ttl_ms if change.ttl_ms else 0
     return KvRecord(
         namespace, key, change.value, version=0, stamp=0, task="", principal="", until=until, session=change.session

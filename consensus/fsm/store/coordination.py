@@ -53,8 +53,13 @@ class Leases:
         session = self.client_sessions.records.get(lease)
         return session is not None and session.state == "live"
 
-    def check_alive(self, lease: str) -> None:
-        if not self.is_alive(lease):
+    def check_alive(self, lease: str, recovered_index: int) -> None:
+        """Reject a request for a lease that has ended, or for a session that predates the latest recovery.
+
+        Such a session cannot be renewed, so its client would lose a new lock within moments.
+        """
+        session = self.client_sessions.records.get(lease)
+        if not self.is_alive(lease) or (session is not None and session.opened_index < recovered_index):
             raise Rejection("no_session.client", field="session", session=lease)
 
     def owns_anything(self, lease: str) -> bool:

@@ -7,10 +7,13 @@ import pytest
 from quorate.consensus.fsm import SnapshotRestore, StateMachine
 from quorate.consensus.fsm.recovery import FALLBACK_JUMP, LATEST_MS, token_floor
 from quorate.consensus.protocol.codec import encode_entry, encode_recovery_entry
+from quorate.consensus.protocol.commands.coordination import OpenClientSession
 from quorate.guards import FenceRejectedError, files
 from quorate.guards.fence import parse_fence
 from quorate.scheduling.model.hlc import EARLIEST_PLAUSIBLE_MS, next_stamp
 from quorate.scheduling.model.types import MAX_MS
+from tests.consensus.fsm.coordination.builders import acquire_command
+from tests.consensus.fsm.harness import LogHarness
 
 DAY_MS = 86_400_000
 NOW_MS = EARLIEST_PLAUSIBLE_MS + 700 * DAY_MS
@@ -51,3 +54,15 @@ def test_tokens_leave_room_below_the_json_limit_and_work_in_guards(wall_ms: int,
     files.replace(tmp_path / "report", b"new", token)
     with pytest.raises(FenceRejectedError):
         files.replace(tmp_path / "report", b"old", token - 1)
+
+
+def test_session_of_the_old_cluster_keeps_its_locks_but_gets_no_others() -> None:
+    """Its client then opens a new session, instead of losing the new lock at the next renewal."""
+    log = LogHarness()
+    log.done(OpenClientSession("old", 60_000))
+    log.done(acquire_command("old", "held"))
+    log.recover()
+    log.rejected(acquire_command("old", "free"), "no_session", "session")
+    log.done(OpenClientSession("new", 60_000))
+    assert len(log.done(acquire_command("new", "free"))) == 2
+    assert len(log.done(acquire_command("new", "held"))) == 1, "the request has a number, but no token"
