@@ -18,7 +18,7 @@ from quorate.netsim.world.cluster import ObservedBackup, SimCluster
 from quorate.netsim.world.host import SimHost
 
 TIMEOUT_S = 300.0
-"""The time that the HTTP server allows for the snapshot, and for each blob."""
+"""The time for the snapshot, and for each blob. It outlasts the faults, so that only a bug can fail a download."""
 POLL_S = 0.25
 
 

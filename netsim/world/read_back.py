@@ -35,7 +35,7 @@ def _find_decoder(kind: type) -> Callable[[bytes], object]:
 def _add_check(encode: Encoder) -> Encoder:
     def encode_and_check(value: object, *arguments: Any) -> bytes:
         data = encode(value, *arguments)
-        if isinstance(value, msgspec.Struct):  # Other values are only hashed or measured, or contain checked records.
+        if isinstance(value, msgspec.Struct):  # A plain tuple or list has no type with which it could be decoded.
             try:
                 _find_decoder(type(value))(data)
             except msgspec.ValidationError as error:
