@@ -3,6 +3,8 @@
 import http.client
 import shutil
 import sqlite3
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -142,3 +144,15 @@ def test_backup_that_the_peer_gives_up_says_why_and_keeps_the_previous_file(
 def test_command_waits_longer_than_its_timeout_for_the_snapshot(peer: LiveCluster, tmp_path: Path) -> None:
     restart(peer, SLOW_SNAPSHOT)
     assert main(["--cluster", str(peer.file), "--timeout", "3", "snapshot", "save", str(tmp_path / "backup")]) == 0
+
+
+def test_terminated_command_leaves_no_partial_file(peer: LiveCluster, tmp_path: Path) -> None:
+    restart(peer, SLOW_SNAPSHOT.replace("+ 4", "+ 3600"))
+    save = [sys.executable, "-m", "quorate.cli", "--cluster", str(peer.file), "snapshot", "save", "nightly"]
+    with subprocess.Popen(save, cwd=tmp_path) as command:
+        try:
+            eventually(lambda: any(tmp_path.glob("nightly.*.part")), 60.0, "the command has created its file")
+        finally:
+            command.terminate()
+    assert command.returncode != 0
+    assert not list(tmp_path.glob("nightly*"))

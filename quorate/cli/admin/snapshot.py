@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -16,6 +17,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import CLUSTER_FILE, CLUSTER_FILE_OR_DATA, EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import warn
 from quorate.errors import ConnectError
+from quorate.termination import interrupt_on_stop_signal, list_stop_signals
 
 if TYPE_CHECKING:
     from quorate.client.sync import Client
@@ -132,7 +134,7 @@ def save(connection: CliConnection, file: Path) -> None:
 
     if str(file) == "-":
         raise click.UsageError("FILE cannot be the standard output, because the backup is verified in a file.")
-    with connection.client() as client, replace_file(file) as written:
+    with _unwind_on_stop_signal(), connection.client() as client, replace_file(file) as written:
         _download(client, written)
         backup = _verify_backup(Path(written.name), "The download", "No backup was saved. Try again.")
         if backup.missing:
@@ -144,6 +146,18 @@ def save(connection: CliConnection, file: Path) -> None:
                 ExitCode.FAILED,
             )
     connection.output.record(_summarize(backup, file))
+
+
+@contextmanager
+def _unwind_on_stop_signal() -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C, so that `timeout` and systemd leave no partial file with the values of tasks."""
+    previous = {number: signal.getsignal(number) for number in list_stop_signals()}
+    interrupt_on_stop_signal()
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 def _download(client: Client, file: IO[bytes]) -> None:
