@@ -38,6 +38,7 @@ def test_operator_sees_the_wait_sends_a_signal_and_cancels(page: Page, cluster: 
     expect(page.get_by_role("status")).to_have_text("The signal approval was sent.")
     rows = [
         r"shop\.label\s+step.*succeeded.*handlers\.py:\d+",
+        r"shop\.collect\s+step.*succeeded",
         r"Wait for approval, up to 3 d\s+signal wait.*ended early",
         r"approval\s+signal\s*true",
         r"Wait for 14 d.*waiting",
