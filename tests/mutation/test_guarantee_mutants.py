@@ -206,7 +206,7 @@ MUTANTS = [
     ),
     Mutant("15", bugs.end_backup_at_empty_page, BACKUP, "lacks row"),
     Mutant("15", bugs.back_up_live_history, BACKUP, "lacks row"),
-    Mutant("15", bugs.back_up_no_blobs, BACKUP, "lacks the blob"),
+    Mutant("15", bugs.back_up_no_blobs, BACKUP, "of the large values"),
     Mutant("15", bugs.keep_fencing_tokens, BACKUP, "may have issued"),
     Mutant(
         "regression",
