@@ -1154,7 +1154,11 @@ _ALL = (
         checkers=[("published_in_order", runs.PUBLISHES)],
     ),
     Mutant(
-        workflows.resume_after_any_attempt, "", (), (("workflows", 0),), checkers=[("cache_is_current", runs.RESTARTED)]
+        workflows.resume_after_any_attempt,
+        "",
+        (),
+        (("workflows", 0),),
+        checkers=[("cache_is_current", runs.LOST_RESPONSE_WITH_RESULT)],
     ),
     Mutant(
         workflows.continue_stale_cached_function,
