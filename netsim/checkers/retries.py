@@ -162,7 +162,9 @@ class RetriesRepeatNothing(LedgerChecker):
                 is_same_journal = old.execution.first.started == new.execution.first.started
                 is_replaced = old.call != new.call and old.call in self._effective and is_same_journal
                 compensations = runs.get(UNDO_STEP + label, ())
-                if is_replaced and not any(old.at <= run.at <= new.at for run in compensations):
+                # Every replay requests a child again, even after its compensation, so only the first request counts.
+                began_at = min([run.at for run in found if run.call == old.call])
+                if is_replaced and not any(began_at <= run.at <= new.at for run in compensations):
                     raise self.violation(f"a retry repeated {label}, which no compensation had undone")
 
     def _check_uncompensated(self, runs: dict[str, list[_Run]]) -> None:
