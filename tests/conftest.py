@@ -18,7 +18,6 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from quorate.netsim.world.read_back import reading_back
 from tests.tiers import assign_tiers
 
 TESTS = Path(__file__).parent
@@ -74,6 +73,9 @@ NEEDS_PACKAGE = {
 @pytest.fixture(autouse=True, scope="session")
 def _read_back_records() -> Iterator[None]:
     """Fail the code that writes a record which cannot be decoded, even if the test never reads that record."""
+    # In a source distribution, this package exists only once the links above have been created.
+    from quorate.netsim.world.read_back import reading_back
+
     with reading_back():
         yield
 
