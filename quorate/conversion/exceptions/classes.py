@@ -9,11 +9,12 @@ Invariant: nothing is imported and no code runs because of a name from the netwo
 import enum
 import importlib.machinery
 import importlib.util
+import itertools
 import os
 import re
 import sys
 import traceback
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
 from quorate.errors import QuorateError
@@ -225,12 +226,11 @@ def _is_library(module: str) -> bool:
     return _package_of(module) in sys.stdlib_module_names or "site-packages" in file or "dist-packages" in file
 
 
-def _list_subclasses(root: type) -> Iterator[type]:
-    seen: set[int] = set()
-    pending = [root]
-    while pending:
-        subclasses: list[type] = type.__subclasses__(pending.pop())
-        subclasses = [cls for cls in subclasses if id(cls) not in seen]
-        seen.update(map(id, subclasses))
-        pending += subclasses
-        yield from subclasses
+def _list_subclasses(root: type) -> Iterable[type]:
+    # Every failed attempt visits the thousands of exception classes of its process, so the inner loops stay in C.
+    found: dict[int, type] = {}
+    level = [root]
+    while level:
+        level = list(itertools.chain.from_iterable(map(type.__subclasses__, level)))
+        found.update(zip(map(id, level), level, strict=True))
+    return found.values()
