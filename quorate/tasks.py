@@ -411,6 +411,9 @@ class Compensable(Generic[P, R_co]):
     def compensation_with_result(self, handler: Any, /) -> Any:
         """Like `compensation`, but pass the call's result too, and therefore undo only the calls that have succeeded.
 
+        A failure or a cancellation of the saga therefore does not stop a task or step of this function that has
+        started. The saga waits for its end, including its retries.
+
         Args:
             handler: A decorated function whose first parameter takes the result. The others are those of this function.
 

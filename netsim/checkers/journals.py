@@ -172,7 +172,7 @@ class CancellationsDelivered(TaskEventChecker):
             if not any(isinstance(event, CancelRequested) for event in since_last(Retried, journal)):
                 raise self.violation(f"workflow {task} was asked to cancel, but its journal has no such entry")
         for task, journal, event in self.unread(log.appended):
-            if not isinstance(event, CallCancelled) or Retried() in journal:
+            if not isinstance(event, CallCancelled) or event.if_unstarted or Retried() in journal:
                 continue
             if event.call in self._unfinished and event.call not in self._cancelling:
                 raise self.violation(f"workflow {task} has cancelled its child {event.call}, which continues")

@@ -313,7 +313,10 @@ class Context:
         Returns:
             A timezone-aware time in UTC with millisecond precision. It never decreases during an attempt.
         """
-        return to_datetime(self.cluster_time_ms() if self.workflow is None else self.workflow.replay.timers.now_ms)
+        if self.workflow is None:
+            return to_datetime(self.cluster_time_ms())
+        self.workflow.replay.note_variable_read()
+        return to_datetime(self.workflow.replay.timers.now_ms)
 
     @property
     def random(self) -> Random:

@@ -164,6 +164,7 @@ class ChildHandle(_HandleInBody):
     def cancel(self, reason: str = "") -> bool:  # noqa: ARG002 - the signature of `Handle.cancel`
         """Request the cancellation of the call. Return False if it has already ended in another way."""
         self._workflow.check_active()
+        self._call.must_finish = False  # Unlike a cancelled wait, this request names the call.
         self._workflow.replay.calls.cancel(self._call)
         return not self._call.has_fired or self.cancelled()
 
@@ -199,7 +200,7 @@ class ChildHandle(_HandleInBody):
             # can record nothing. A branch that is stopped because the function has returned spares its child task.
             branch = self._workflow.branch
             if self._workflow.is_active and (branch is None or not branch.spare(self._call)):
-                self.cancel()
+                self._workflow.replay.calls.cancel(self._call)
             raise
         return self.result()
 
@@ -720,11 +721,12 @@ class Body:
         if self.loop is not None or self.is_cancellation_due:
             self._raise_if_due()
         sagas = SAGAS.get()
-        has_compensation = undo is not None and bool(sagas)
+        declared = undo.compensation if undo is not None and sagas else None
+        compensation = "" if declared is None else declared.handler.name
         is_rewound = bool(sagas) and sagas[-1].block.is_rewound
         try:
             call = self.replay.calls.request(
-                kind, name, arguments, line, has_compensation=has_compensation, is_rewound=is_rewound
+                kind, name, arguments, line, compensation=compensation, is_rewound=is_rewound
             )
         except ChangedCallError as error:
             self.diverge(error)
@@ -733,6 +735,8 @@ class Body:
         # `origin` identifies the requesting branch. If that branch may be reacting to the cancellation of a step, for
         # example with a rollback, the call does not start until the step has stopped.
         call.origin = None if self.branch is None else self.branch.origin
+        # A child workflow may wait for days, and can undo its own calls when it is cancelled.
+        call.must_finish = declared is not None and declared.takes_result and not declared.undone.is_workflow
         for saga in sagas:
             saga.block.calls.append(call)
             if undo is not None:
@@ -812,7 +816,8 @@ class Body:
             self.block(handle._call)
         # An async body, which blocks here on a synchronous step, receives its cancellation as `CancelledError`.
         except (Cancelled, asyncio.CancelledError):
-            handle.cancel()
+            self.check_active()
+            self.replay.calls.cancel(handle._call)
             raise
         return handle.result()
 

@@ -49,7 +49,7 @@ class DryRun:
     problems: list[str] = field(default_factory=list)
     """The signals that the code skipped, and the results that it has yet to read and cannot convert."""
     warnings: list[str] = field(default_factory=list)
-    """The sagas without compensations, and the calls of open sagas whose compensations were added or removed."""
+    """The sagas without compensations, and the calls of open sagas whose compensations have changed."""
     cancelled: list[str] = field(default_factory=list)
     """The children that the code cancelled, although the journal does not have that."""
     signals: dict[str, list[SignalDefinition]] = field(default_factory=dict)
@@ -138,10 +138,13 @@ class _DryBody(Body):
     def _note_changed_compensations(self) -> None:
         for saga in self._open_sagas:
             for call in saga.block.list_to_undo():
-                was_declared = call.record.has_compensation
-                if not call.is_settled and was_declared != (call in saga.compensations):
-                    change = "no longer undoes" if was_declared else "now undoes"
-                    self._run.warnings.append(f"if its saga fails, the local code {change} {call.record.name}")
+                pending = saga.compensations.get(call)
+                old = call.record.compensation
+                new = "" if pending is None else pending.compensation.handler.name
+                if not call.is_settled and old != new:
+                    change = f"{'now' if new else 'no longer'} undoes {call.record.name}"
+                    replacement = f" with {new} instead of {old}" if old and new else ""
+                    self._run.warnings.append(f"if its saga fails, the local code {change}{replacement}")
 
     def read_ahead(self) -> None:
         """Read the recorded results and errors of the handles that the function still has, as it may do later.

@@ -39,6 +39,7 @@ class RandomStream(Random):
                 saga.generators[self._kind] = Random(saga.block.random_seed + self._kind.encode())
             generator = saga.generators[self._kind]
         self._used[generator] = None
+        self._replay.note_variable_read()
         return generator
 
     # All other methods of `Random` use these.

@@ -79,7 +79,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
         line: The place of the call in the workflow's code, as `file:line`.
         due: When a timer fires.
         undoes: For a compensation, the ID of the call that it undoes.
-        has_compensation: Whether the call was made in a saga, and its handler had a compensation.
+        compensation: For a call in a saga, the name of the compensation that its handler had.
+        if_unstarted: Whether a cancelled child runs to its end if it has started, because a saga needs its result.
         round: How often the call was made before an operator retried it.
         fingerprint: What a replay compares with the arguments of its call.
         outcome: How a child task, or one try of an inline step, ended.
@@ -133,7 +134,8 @@ class JournalEntryInfo(msgspec.Struct, omit_defaults=True):
     line: str = ""
     due: datetime | None = None
     undoes: str = ""
-    has_compensation: bool = False
+    compensation: str = ""
+    if_unstarted: bool = False
     round: int = 0
     fingerprint: str = ""
     outcome: Literal["succeeded", "failed", "cancelled"] | None = None

@@ -84,8 +84,8 @@ class Called(_Event, frozen=True, tag="called"):
     """What a replay compares with its arguments, as JSON. See `scheduling.workflows.arguments`."""
     has_typed_result: bool = False
     """Whether the handler had a return annotation without which the JSON form of its result loses its type."""
-    has_compensation: bool = False
-    """Whether the call was made in a saga, and its handler had a compensation. Only the check of a deploy reads it."""
+    compensation: Text = ""
+    """For a call in a saga, the name of the compensation that its handler had. Only the check of a deploy reads it."""
 
     @property
     def can_take_effect(self) -> bool:
@@ -109,13 +109,15 @@ class Ended(_Event, frozen=True, tag="ended"):
     rejection: Literal["", "invalid", "limit"] = ""
     """Why the child was not created, or "" if it was."""
     has_completed_calls: bool = False
-    """Whether a child workflow without a result has read a signal, or has made a call that was not undone."""
+    """Whether a child workflow without a result has received a signal, or has made a call that was not undone."""
 
 
 class CallCancelled(_Event, frozen=True, tag="call_cancelled"):
     """The workflow cancelled a child task, whose `Ended` entry follows, or stopped a timer before it fired."""
 
     call: TaskId
+    if_unstarted: bool = False
+    """Whether a child that has started an attempt runs to its end instead. See `Call.must_finish`."""
 
 
 class Patched(_Event, frozen=True, tag="patched"):
@@ -239,7 +241,7 @@ class Raised(_Event, frozen=True, tag="raised"):
     replies: tuple[Count, ...] = ()
     """The positions of the updates that were answered after that point. These replies stand, whatever the code does."""
     watched: tuple[TaskId, ...] = ()
-    """The kept and repeated calls that a saga's new results may affect. See `scheduling.workflows.kept_calls`."""
+    """The kept and repeated calls that new results or values may affect. See `scheduling.workflows.kept_calls`."""
     reopened: tuple[TaskId, ...] = ()
     """The calls of the failed sagas that were not undone. If a saga fails again, it decides anew how to undo them."""
     reseeded_sagas: tuple[Text, ...] = ()

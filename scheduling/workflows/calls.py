@@ -70,6 +70,11 @@ class Call(Trigger):
     """Whether the code has made the call while it handled an exception, as in an `except` or `finally` block."""
     recipient: str = ""
     """For a signal to another workflow, the ID or address of that workflow."""
+    must_finish: bool = False
+    """Whether a saga needs the result of this task or step to undo it, so that it is not stopped once it has started.
+
+    A payment that was cancelled while it waited for its response would otherwise never be refunded.
+    """
     is_settled: bool = False
     """Whether a failed saga has decided how to undo the call, so that an enclosing saga must not undo it again."""
     compensation: "Call | None" = None

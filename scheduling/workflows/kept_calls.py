@@ -1,7 +1,7 @@
-"""Detect that the code changes or omits a call that a retry has kept, after a saga has undone another call.
+"""Detect that the code changes or omits a call that a retry has kept.
 
-The saga's new results may reach the arguments of a kept call, or lead the code past it. Neither its old ID nor a new
-one is then certainly right, so the workflow is held for an operator.
+A saga's new results, other random values or a later time may reach the arguments of a kept call, or lead the code past
+it. Neither its old ID nor a new one is then certainly right, so the workflow is held for an operator.
 
 Invariant: the operator's decisions are used in the order of their entries, so every replay applies them alike.
 """

@@ -9,6 +9,7 @@ Invariants:
 - A replay writes no second answer to an update.
 """
 
+import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Container, Sequence
 
@@ -28,7 +29,7 @@ from quorate.scheduling.model.types import TaskId
 from quorate.scheduling.workflows.calls import Trigger
 from quorate.scheduling.workflows.divergence import DivergenceError
 from quorate.scheduling.workflows.observations import Observations
-from quorate.scheduling.workflows.rewind import Answer
+from quorate.scheduling.workflows.rewind import Answer, Arrival
 from quorate.scheduling.workflows.write_buffer import WriteBuffer
 
 BACKLOG_NUMBER_LIMIT = 1 << 64
@@ -63,6 +64,8 @@ class Messages:
         self._count_request = count_request
         self._unread: defaultdict[str, deque[int]] = defaultdict(deque)
         """The positions of the messages that the code can read, by name."""
+        self._delivered_at: dict[int, int] = {}
+        """The request count at the delivery of each message that is not from the backlog, by position."""
         self._backlog_counts: Counter[str] = Counter()
         """How many messages at the front of each of these queues are from the backlog."""
         self._withdrawn: set[int] = set()
@@ -96,11 +99,12 @@ class Messages:
     def load_reply(self, reply: Replied) -> None:
         self._recorded_replies[reply.position] = reply
 
-    def deliver(self, name: str, position: int, cursor: int) -> None:
+    def deliver(self, name: str, position: int, cursor: int, request_count: int) -> None:
         """Queue a message that is not from the backlog, and wake the code that waits for it."""
         if position in self._withdrawn:  # It was unread when the workflow ended, and the retry does not get it.
             return
         self._unread[name].append(position)
+        self._delivered_at[position] = request_count
         if name in self._arrivals:
             self._arrivals.pop(name).fire(cursor)
 
@@ -174,6 +178,17 @@ class Messages:
             and position not in self._observations.skipped_signals
             and not self._observations.find("signal", str(position))
         }
+
+    def list_arrivals(self) -> list[Arrival]:
+        """List the messages that have arrived since the journal began, and that a retry would deliver again."""
+        # The end of the workflow withdraws its unread updates, and passes its unread signals with start to a next run.
+        leaving = {position for position, signal in self.list_unconverted().items() if signal.update or signal.start}
+        excluded = leaving.union(self._withdrawn, self._observations.skipped_signals)
+        return [
+            Arrival(self._delivered_at.get(position, math.inf), entry.event.name, entry.event.child)
+            for position, entry in enumerate(self._entries)
+            if isinstance(entry.event, Signalled) and not entry.event.backlog_number and position not in excluded
+        ]
 
     # --- Waiting ---
 

@@ -73,6 +73,7 @@ class Replay:
         """The cancellation that was requested before this journal started, which happens only after a restart."""
         self._requests_at_cancellation: int | None = None
         """The request count when `cancellation` fired, or None until then."""
+        self._variable_read_at = -1
         self._postponed: deque[int] = deque()
         """The positions of the entries to deliver when the code next waits, although the cursor has passed them.
 
@@ -272,7 +273,7 @@ class Replay:
             case Ended(retry_ms=None):
                 self.calls.keep_early_outcome(event.call, position)
             case Signalled() if not event.backlog_number:  # `load` has queued the signals of the backlog.
-                self.messages.deliver(event.name, position, self.cursor)
+                self.messages.deliver(event.name, position, self.cursor, self.calls.request_count)
             case CancelRequested() if not self.cancellation.has_fired:
                 self._requests_at_cancellation = self.calls.request_count
                 self.cancellation.fire(self.cursor)
@@ -417,6 +418,13 @@ class Replay:
 
     # --- Failing ---
 
+    def note_variable_read(self) -> None:
+        """Note the latest request count at which the code has read a random value or the time.
+
+        Every replay repeats these values, but a retry repeats only those that precede its retry point.
+        """
+        self._variable_read_at = self.calls.request_count
+
     def describe_failure(self, causes: Collection[TaskId], handled_at: Iterable[int]) -> Raised:
         """Return the `Raised` entry that tells a manual retry what to do with each call of the failed code.
 
@@ -456,9 +464,11 @@ class Replay:
                 succeeded=self.recorded.succeeded,
                 may_have_effect=self.recorded.find_effective() | detached,
                 answers=self.messages.answers,
+                arrivals=self.messages.list_arrivals(),
                 failed_sagas=self.sagas.failed,
                 causes=causes,
                 error_at=min([count for count in candidates if count is not None]),
+                variable_read_at=self._variable_read_at,
                 omitted=[record.call for record in self.recorded.kept.list_omitted()],
             )
         )

@@ -73,7 +73,7 @@ class RequestedCalls:
         arguments: CallArguments,
         line: str = "",
         *,
-        has_compensation: bool = False,
+        compensation: str = "",
         is_rewound: bool = False,
     ) -> Call:
         """Return the recorded call with this name and these arguments, or queue a new one.
@@ -97,7 +97,7 @@ class RequestedCalls:
             line,
             fingerprint=arguments.fingerprint,
             has_typed_result=arguments.has_typed_result,
-            has_compensation=has_compensation,
+            compensation=compensation[:TEXT_MAX],
         )
         return self._add(Call(record, arguments=arguments))
 
@@ -179,8 +179,12 @@ class RequestedCalls:
         """
         if call.has_fired or call.is_cancelled:
             return
-        call.is_cancelled = True
         self.observe(call)
+        # An earlier attempt may have started a step that is still queued here, if the journal has its record.
+        may_have_started = call.id not in self.queued_steps or self._recorded.has_current_round(call)
+        if call.must_finish and call.record.kind == "step" and may_have_started:
+            return
+        call.is_cancelled = True
         # A step that waits for its next try is in no queue. It is queued so that the driver ends it at once.
         if call.record.kind == "step" and call.tries:
             self.queued_steps[call.id] = call
@@ -189,7 +193,7 @@ class RequestedCalls:
         # timer is not pending. Steps and unsubmitted children need none, because the driver ends them.
         needs_record = call.record.kind == "timer" or call.id in self._recorded.unfinished_children
         if needs_record and call.id not in self._recorded.cancelled:  # An earlier attempt may have written the record.
-            self._write_buffer.add(CallCancelled(call.id))
+            self._write_buffer.add(CallCancelled(call.id, if_unstarted=call.must_finish))
 
     def observe(self, call: Call) -> None:
         """Mark a call as *observed*: the code may from now on depend on how it has ended.

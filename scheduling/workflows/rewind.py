@@ -97,6 +97,16 @@ class Answer(NamedTuple):
     name: str
 
 
+class Arrival(NamedTuple):
+    """A signal or update that a retry delivers again, whether or not the code has read it."""
+
+    request_count: float
+    """The request count at its delivery, or infinity if the code has ended before that."""
+    name: str
+    child: str
+    """See `Signalled.child`."""
+
+
 @dataclass(frozen=True, slots=True)
 class FailedRun:
     """What a workflow's code had done when it ended with an exception."""
@@ -108,11 +118,14 @@ class FailedRun:
     """Successful calls, detached tasks, and children that still run or have failed after a successful call."""
     answers: Mapping[int, Answer]
     """The answered updates, by their positions in the journal."""
+    arrivals: Sequence[Arrival]
     failed_sagas: Sequence[SagaBlock]
     causes: Collection[TaskId]
     """The calls whose errors have led to the exception."""
     error_at: int
     """The request count from which the code has known of its failure."""
+    variable_read_at: int
+    """See `Replay.note_variable_read`."""
     omitted: Sequence[TaskId]
     """The calls that an earlier retry has watched, and that the code has not reached since."""
 
@@ -137,8 +150,12 @@ def plan_rewind(run: FailedRun) -> Raised:
     # A saga in the cleanup begins after the error. The retry may omit the calls between the two, and must not diverge.
     point = min([run.error_at, *[block.entered_at for block in sagas]])
     later = [call for call in run.calls if call.number > point and call not in discarded]
-    first_entered_at = min([block.entered_at for block in sagas], default=math.inf)
-    watched = [call.id for call in later if call.number > first_entered_at and call.record.can_take_effect]
+    watched_from = min([block.entered_at for block in sagas], default=math.inf)
+    # Once a repeated call has succeeded, a loop that collects its errors gets other random values and a later time. Its
+    # successful calls would then match no record, and run again.
+    if run.variable_read_at >= point:
+        watched_from = point
+    watched = [call.id for call in later if call.number > watched_from and call.record.can_take_effect]
     reopened = [call.id for block in failed for call in block.calls if call not in discarded]
     return Raised(
         repeated=tuple([call.id for call in run.calls if call not in discarded and _must_repeat(call, run)]),
@@ -220,10 +237,13 @@ def _summarize(run: FailedRun, sagas: Sequence[SagaBlock], discarded: Set[Call])
 def _list_kept(block: SagaBlock, run: FailedRun, discarded: Set[Call]) -> list[str]:
     """Name what a retry keeps of a saga, although it may depend on an undone call or may have been undone by hand.
 
-    For example, an email may name the refunded payment, and a webhook may confirm it.
+    For example, an email may name the refunded payment, and a webhook may confirm it. The saga need not have read that
+    webhook: it may have failed first, or a branch outside it may pass the value on.
     """
     skipped = [call for call in block.calls if call.compensation is not None and not run.is_undone(call)]
     later = list(itertools.dropwhile(lambda call: not run.is_undone(call), block.calls))
     successful = [call for call in later if call.id in run.may_have_effect and call not in discarded]
-    messages = [name for read_at, name in block.messages if later and read_at >= later[0].number]
+    discarded_ids = {call.id for call in discarded}
+    arrivals = [(count, name) for count, name, child in run.arrivals if child not in discarded_ids]
+    messages = [name for count, name in (*block.messages, *arrivals) if later and count >= later[0].number]
     return [call.record.name for call in skipped + successful] + messages

@@ -173,6 +173,66 @@ def test_generator_from_before_a_saga_gives_new_values_in_it(services: Services)
     assert (services.retry(services.start(order)), len(keys)) == ("succeeded", 2)
 
 
+@pytest.mark.parametrize("kind", ["task", "step"])
+@pytest.mark.parametrize("cause", ["cancellation", "sibling", "timeout"])
+def test_started_call_runs_to_its_end_if_its_compensation_needs_the_result(
+    cluster: Cluster, kind: str, cause: str
+) -> None:
+    refunds = []
+
+    @getattr(quorate, kind)("charge", retry=quorate.Retry(max=1))  # type: ignore[untyped-decorator]
+    async def charge() -> str:
+        await asyncio.sleep(20)
+        if quorate.current().attempt == 1:
+            raise ConnectionError("the response was lost")
+        return "receipt"
+
+    async def fail() -> None:
+        await asyncio.sleep(10 if cause == "sibling" else 10 * MINUTE)
+        raise LookupError
+
+    @quorate.workflow("order")
+    async def order() -> None:
+        async with asyncio.timeout(10 if cause == "timeout" else None), quorate.saga(), asyncio.TaskGroup() as group:
+            group.create_task(charge())
+            group.create_task(fail())
+
+    def refund(receipt: str) -> None:
+        refunds.append(receipt)
+
+    charge.compensation_with_result(quorate.step("refund")(refund))
+    cluster.register(order, *[charge] * (kind == "task"))
+    handle = order.submit()
+    cluster.run(10)
+    if cause == "cancellation":
+        handle.cancel()
+    assert handle.exception() is not None
+    assert refunds == ["receipt"]
+
+
+@pytest.mark.parametrize(("delay_s", "is_explicit"), [(10 * MINUTE, False), (0, True)])
+def test_call_whose_result_a_saga_needs_is_cancelled_before_its_start_or_by_its_handle(
+    cluster: Cluster, delay_s: int, is_explicit: bool
+) -> None:
+    @quorate.task("charge")
+    async def charge() -> None:
+        await asyncio.sleep(MINUTE)
+
+    @quorate.workflow("order")
+    def order() -> None:
+        with quorate.saga():
+            child = charge.options(delay=delay_s).submit()
+            quorate.sleep(10)
+            if is_explicit:
+                child.cancel()
+            raise LookupError
+
+    charge.compensation_with_result(quorate.step("refund")(lambda _receipt: None))
+    cluster.register(order, charge)
+    assert isinstance(order.submit().exception(), LookupError)
+    assert [each.state for each in cluster.tasks(handler="charge")] == ["cancelled"]
+
+
 # --- kept calls
 
 
@@ -274,13 +334,73 @@ def test_omitted_call_holds_the_workflow_until_it_is_skipped(cluster: Cluster, s
     handle.result()
 
 
-def test_signal_that_a_continued_child_has_read_needs_a_choice(services: Services) -> None:
+@pytest.mark.parametrize("variable", ["uuid", "now"])
+@pytest.mark.parametrize("branches", [1, 2])
+def test_loop_that_collects_errors_does_not_repeat_a_call_with_another_random_value_or_time(
+    services: Services, variable: str, branches: int
+) -> None:
+    check, _, _ = services.declare("check")
+    charge, _, refund = services.declare("charge")
+    services.pair(charge, refund, takes_result=True)
+
+    async def order(_number: str) -> None:
+        items, errors = list("abcd"), []
+
+        async def work() -> None:
+            while items:
+                try:
+                    await check.submit(item := items.pop(0))
+                    async with quorate.saga():
+                        await charge.options(delay=2).submit(item, str(getattr(quorate.current(), variable)()))
+                except ConnectionError as error:
+                    errors.append(error)
+
+        await asyncio.gather(*[work() for _ in range(branches)])
+        if errors:
+            raise ExceptionGroup("failed items", errors)
+
+    services.down = {("check", "a")}
+    assert services.retry(services.start(order), "failure") in ("held", "succeeded")
+    charged = [item for name, item, _ in services.live.values() if name == "charge"]
+    assert sorted(set(charged) - {"a"}) == sorted(item for item in charged if item != "a") == ["b", "c", "d"]
+
+
+@pytest.mark.parametrize("reader", ["saga", "listener", "code after the saga"])
+@pytest.mark.parametrize(("sent_at_s", "state"), [(0, "succeeded"), (90, "rejected")])
+def test_signal_that_arrives_after_an_undone_call_needs_a_choice_whoever_would_read_it(
+    services: Services, reader: str, sent_at_s: int, state: str
+) -> None:
+    reserve = declare_reserve(services)
+    pack, _, _ = services.declare("pack")
+
+    async def order(number: str) -> None:
+        payment = asyncio.ensure_future(go) if reader == "listener" else go
+        await asyncio.sleep(2 * MINUTE)
+        async with quorate.saga():
+            await reserve.submit(number)
+            await pack.options(delay=MINUTE).submit(number)
+            if reader == "saga":
+                await payment
+        if reader != "saga":
+            await payment
+
+    services.down = {"pack"}
+    handle = services.start(order)
+    services.cluster.run(sent_at_s)
+    handle.signal(go, "")
+    handle.exception()
+    assert services.retry(handle) == state
+
+
+@pytest.mark.parametrize("is_read", [True, False])
+def test_signal_that_a_continued_child_has_received_needs_a_choice(services: Services, is_read: bool) -> None:
     reserve = declare_reserve(services)
     ship, _, _ = services.declare("ship")
 
     @quorate.workflow("deliver")
     def deliver(number: str) -> None:
-        ship(number, go.get())
+        ship.options(delay=90)(number, go.get() if is_read else "")
+        go.get()
 
     def order(number: str) -> None:
         with quorate.saga():
@@ -292,6 +412,7 @@ def test_signal_that_a_continued_child_has_read_needs_a_choice(services: Service
     handle = services.start(order)
     (child,) = services.cluster.tasks(handler="deliver")
     services.cluster.signal(child.id, go, *services.live)
+    handle.exception()
     assert services.retry(handle) == "rejected"
 
 
@@ -386,7 +507,14 @@ def test_deploy_changes_only_the_compensations_that_a_saga_has_not_reached(
     assert releases.undone == list(filter(None, [old if has_failed else new]))
 
 
-@pytest.mark.parametrize(("old", "new", "change"), [("", "refund", "now"), ("refund", "", "no longer")])
+@pytest.mark.parametrize(
+    ("old", "new", "change"),
+    [
+        ("", "refund", "now undoes charge"),
+        ("refund", "", "no longer undoes charge"),
+        ("refund", "void", "now undoes charge with void instead of refund"),
+    ],
+)
 def test_check_of_a_deploy_reports_a_changed_compensation_in_an_open_saga(
     cluster: Cluster, tmp_path: Path, old: str, new: str, change: str
 ) -> None:
@@ -396,7 +524,7 @@ def test_check_of_a_deploy_reports_a_changed_compensation_in_an_open_saga(
     save_journal(cluster, handle.id, tmp_path)
     with pytest.warns(ReplayWarning) as warned:
         replay_journals(tmp_path, releases.deploy(new))
-    assert any(f"the local code {change} undoes charge" in str(each.message) for each in warned)
+    assert any(f"the local code {change}" in str(each.message) for each in warned)
 
 
 def test_deploy_that_replaces_an_unfinished_compensation_holds_the_workflow(cluster: Cluster, tmp_path: Path) -> None:

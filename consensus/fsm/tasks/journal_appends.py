@@ -137,7 +137,9 @@ def _settle_calls(store: Store, record: WorkflowRecord, command: AppendJournal, 
     for event in command.records:
         # A child that has already ended stays in `record.children` until its handler and descendants have stopped.
         if isinstance(event, CallCancelled) and event.call in record.children and event.call in store.tasks.records:
-            endings.cancel_gracefully(store, store.tasks.records[event.call], CALL_CANCELLED)
+            child = store.tasks.records[event.call]
+            if not (event.if_unstarted and child.started_attempts):
+                endings.cancel_gracefully(store, child, CALL_CANCELLED)
 
 
 def _find_repeated(

@@ -21,7 +21,7 @@ def outcome_of(store: Store, task: Task) -> Ended:
 
     `has_completed_calls` tells the parent that a child workflow without a result may have had effects that it has not
     undone. It is assumed for a child that has restarted, because the earlier calls are no longer known. A signal that
-    the child has read counts too, because it may confirm a call that the parent's saga undoes.
+    the child has received counts too, because it may confirm a call that the parent's saga undoes.
     """
     is_foreign = task.lineage is not None and task.lineage.parent_namespace != task.namespace
     error = task.error if task.state is FAILED else None
@@ -31,7 +31,7 @@ def outcome_of(store: Store, task: Task) -> Ended:
         # namespace, which the parent may have no right to see.
         failed_calls = failed_calls[-1:]
     record = store.workflows.journals.records.get(task.id)
-    has_history = record is not None and (record.restarts > 0 or bool(record.signals_read))
+    has_history = record is not None and (record.restarts > 0 or record.signals > 0)
     point = retry_point_of(task)
     return Ended(
         task.id,

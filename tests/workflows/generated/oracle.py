@@ -439,6 +439,8 @@ class Call:
         if compensates:
             self.label = function.function.__name__.removeprefix("undo_")
         self.is_undone = False
+        takes_result = vars(function.function).get("compensation", (None, False))[1]
+        self.must_finish = takes_result and parent is not None and bool(_SAGAS.get())
         self.number = len(world.calls)
         self.outcome: tuple[str, Any] | None = None
         self.delivered: asyncio.Future[None] = world.loop.create_future()
@@ -538,6 +540,8 @@ class Call:
         if self.run is not None:
             self.world.loop.after(0, self.run.cancel)
             return
+        if self.must_finish and self.function.kind == "step":
+            self.world.reject("a step whose result a saga needs is cancelled before it has started")
         if self._start is not None:
             if self._start.hour == self.world.loop.hour:
                 self.world.reject("a call is cancelled while it may be running")
@@ -614,6 +618,10 @@ class LongStep(Call):
             super().cancel()
             return
         assert self.parent is not None
+        if self.must_finish and self.parent.call.outcome is None:
+            if self.world.loop.hour == self._start_hour:
+                self.world.reject("a long step is cancelled while it may be starting or ending")
+            return
         if self.world.loop.hour in (self._start_hour, self._end.hour):
             self.world.reject("a long step is cancelled while it may be starting or ending")
         self._end.handle.cancel()
