@@ -2,7 +2,8 @@
 
 A call fails either before its effect or after it, as if its response were lost. If the retries succeed without the
 operator's decision, each call that stands must have one live effect, no other effect may be live, and no effect may
-refer to an undone one. Otherwise, the operator decides, and the workflow must only succeed.
+refer to an undone one. Otherwise, the operator decides, and the workflow must succeed. Unless the operator has released
+a held workflow, no call may then have two live effects either.
 
 The programs avoid the two limits that the guide states: a compensation undoes only its own call, and an idempotency key
 is a call ID or is drawn where it is used.
@@ -32,7 +33,11 @@ ROUND_S = 30
 
 
 class Node(NamedTuple):
-    """A statement. A `declined` saga fails and is handled, and the latest result decides whether `sometimes` runs."""
+    """A statement.
+
+    A `declined` saga fails and is handled, and the latest result decides whether `sometimes` runs. `collected` raises
+    the errors of its statements after the last one. A `signal` confirms the latest result, and is read after its body.
+    """
 
     kind: str
     number: int
@@ -63,6 +68,7 @@ class Run:
     live: dict[str, Effect] = field(default_factory=dict)
     webhooks: dict[tuple[str, str], str] = field(default_factory=dict)
     """The result that each signal of each workflow confirms, when it is sent."""
+    sent: set[tuple[str, str, str]] = field(default_factory=set)
     decisions: list[str] = field(default_factory=list)
 
     def perform(self, node: int, reference: str, key: str) -> str:
@@ -79,6 +85,8 @@ class Run:
         self.live = {each: effect for each, effect in self.live.items() if call not in effect.owners}
 
     def is_correct(self, standing: list[Any]) -> bool:
+        if self.decisions:
+            return "held" in self.decisions or len({effect.node for effect in self.live.values()}) == len(self.live)
         has_each_effect = sorted(standing) == sorted([effect.node, call] for call, effect in self.live.items())
         return has_each_effect and all(effect.reference in ("", *self.live) for effect in self.live.values())
 
@@ -140,6 +148,9 @@ async def _run_block(run: int, body: tuple[Node, ...], latest: str, standing: li
             standing += calls
         elif node.kind == "signal":
             RUNS[run].webhooks[quorate.current().task, f"webhook{node.number}"] = latest
+            if node.body:
+                await asyncio.sleep(ROUND_S)  # The signal arrives before a call in the body fails.
+                await _run_block(run, node.body, latest, standing)
             latest = await quorate.Signal(f"webhook{node.number}", str)
         elif node.kind == "saga":
             async with quorate.saga():
@@ -153,9 +164,22 @@ async def _run_block(run: int, body: tuple[Node, ...], latest: str, standing: li
             async with asyncio.TaskGroup() as group:
                 for branch in node.body:
                     group.create_task(_run_block(run, (branch,), latest, standing))
+        elif node.kind == "collected":
+            await _collect_errors(run, node.body, latest, standing)
         elif Random(latest).random() < 0.5:
             latest = await _run_block(run, node.body, latest, standing)
     return latest
+
+
+async def _collect_errors(run: int, body: tuple[Node, ...], latest: str, standing: list[Any]) -> None:
+    errors = []
+    for node in body:
+        try:
+            await _run_block(run, (node,), latest, standing)
+        except (ConnectionError, ExceptionGroup) as error:
+            errors.append(error)
+    if errors:
+        raise ExceptionGroup("collected", errors)
 
 
 # --- The programs ---
@@ -164,7 +188,8 @@ async def _run_block(run: int, body: tuple[Node, ...], latest: str, standing: li
 def _generate(random: Random, numbers: Iterator[int], depth: int, undos: tuple[str, ...]) -> tuple[Node, ...]:
     nodes = []
     for _ in range(random.randint(1, 3)):
-        weights = {"call": 10, "signal": 1, "saga": 4, "parallel": 2, "child": 1, "sometimes": 1, "declined": 1}
+        weights = {"call": 10, "signal": 1, "saga": 4, "parallel": 2}
+        weights |= dict.fromkeys(["child", "sometimes", "declined", "collected"], 1)
         kinds = list(weights)[: None if depth < 3 else 2]
         kind = random.choices(kinds, [weights[each] for each in kinds])[0]
         kind = "saga" if not depth and random.random() < 0.5 else kind
@@ -172,7 +197,8 @@ def _generate(random: Random, numbers: Iterator[int], depth: int, undos: tuple[s
         uses = random.choice(["", "", "", "result", "random" if kind == "call" else ""])
         # A declined saga must undo all its calls, or the program would be wrong without any retry.
         inner_undos = ("arguments", "result") if kind == "declined" else undos
-        body = () if kind in ("call", "signal") else _generate(random, numbers, depth + 1, inner_undos)
+        is_leaf = kind == "call" or (kind == "signal" and (depth == 3 or random.random() < 0.5))
+        body = () if is_leaf else _generate(random, numbers, depth + 1, inner_undos)
         nodes.append(Node(kind, next(numbers), body, *((handler, uses) if kind in ("call", "child") else ())))
     return tuple(nodes)
 
@@ -209,7 +235,7 @@ def check_sagas(seeds: range) -> Results:
         RUNS[:] = [Run(nodes, [each, *random.sample(outages, random.random() < 0.3)]) for each in outages]
         plans = [list(run.outages) for run in RUNS]
         with Cluster(peers=1, seed=seed) as cluster:
-            cluster.force_replays = seed % 10 == 0
+            cluster.force_replays = seed % 25 == 0  # These programs take five times as long.
             outcomes = _repair(cluster, random)
         PARENTS.clear()
         results.outcomes.update(outcomes)
@@ -242,16 +268,25 @@ def _repair(cluster: Cluster, random: Random) -> list[str]:
                 _retry(cluster, info.id, run)
                 retried.add(info.id)
             elif info.state == "succeeded" and info.id in roots:
-                verdict = "repaired" if info.id in retried else "not failed"
-                outcomes[info.id] = (*run.decisions, verdict if run.is_correct(info.result[1]) else "wrong ledger")[0]
+                verdict = (*run.decisions, "repaired" if info.id in retried else "not failed")[0]
+                outcomes[info.id] = verdict if run.is_correct(info.result[1]) else "wrong ledger"
             elif info.state == "succeeded":
                 outcomes[info.id] = ""
             elif info.workflow is not None and not info.has_ended:
-                for name in info.workflow.awaited_signals:
-                    cluster.signal(info.id, name, run.webhooks[info.id, name])
+                _send_webhooks(cluster, info.id, run)
         if outcomes.keys() >= roots.keys():
             break
     return [outcomes.get(root) or f"wrong: {cluster.why(root).explanation}" for root in roots]
+
+
+def _send_webhooks(cluster: Cluster, task: str, run: Run) -> None:
+    for (recipient, name), value in list(run.webhooks.items()):
+        if recipient == task and (task, name, value) not in run.sent:
+            with contextlib.suppress(
+                quorate.ConflictError
+            ):  # The workflow has just failed, and gets it after its retry.
+                cluster.signal(task, name, value)
+                run.sent.add((task, name, value))
 
 
 def _retry(cluster: Cluster, task: str, run: Run) -> None:
