@@ -19,7 +19,7 @@ import msgspec
 from quorate.conversion.blobs import INLINE_BYTES, JOURNALED_INLINE_BYTES, find_blobs, holds_bytes, value_size
 from quorate.conversion.codec import Codec, list_parts, was_validated
 from quorate.conversion.converter import Argument, join_arguments, split_arguments
-from quorate.conversion.plain import ConversionError, convert_named, encode_json, has_marker
+from quorate.conversion.plain import ConversionError, convert_named, encode_json, exact_types, has_marker
 from quorate.conversion.references import is_reference, may_have_references
 from quorate.conversion.restoration import restoring
 from quorate.conversion.untyped import encode_or_keep, encode_untyped, untag_container
@@ -181,9 +181,9 @@ def _decode_arguments(
     """Load the arguments, replace their `$result` references, and convert them to the handler's types.
 
     A result is inserted as tagged JSON, which names types such as `Decimal`, so that even a parameter without an
-    annotation receives that type. No tag describes a class such as a dataclass. If a result has one, the references are
-    filled a second time with the objects themselves, and `restore_results` puts those into the arguments that no
-    annotation has converted.
+    annotation receives that type. No tag describes a class such as a dataclass or a named tuple. If a result has one,
+    the references are filled a second time with the objects themselves, and `restore_results` puts those into the
+    arguments that no annotation has converted.
 
     `find_handler` looks up the handler that has produced a result, whose return annotation gives the result's type.
     `read`, if given, replaces the default conversion of each argument.
@@ -198,7 +198,8 @@ def _decode_arguments(
         attempt = msgspec.structs.replace(attempt, results=used)
         typed = _decode_results(attempt, values, find_handler) if find_handler else {}
         references = _References(attempt, typed, partial(values.load, decode=decode))
-        arguments = references.fill(encode_untyped)
+        with exact_types():
+            arguments = references.fill(encode_untyped)
     else:
         arguments = values.load(attempt.args, decode) if attempt.args else {}
     if not isinstance(arguments, dict | list):
@@ -209,9 +210,10 @@ def _decode_arguments(
         # `restore_results` needs the JSON data from before the conversion, which has changed `arguments` in place, so
         # the arguments and results are decoded again.
         references = _References(attempt, references.typed, values.load)
-        with_objects = references.fill(encode_or_keep)
-        if type(with_objects) is type(arguments):  # `restore_results` walks both by the same keys or positions.
-            converter.restore_results(arguments, references.fill(encode_untyped), with_objects)
+        with exact_types():
+            with_objects = references.fill(encode_or_keep)
+            if type(with_objects) is type(arguments):  # `restore_results` walks both by the same keys or positions.
+                converter.restore_results(arguments, references.fill(encode_untyped), with_objects)
     return arguments
 
 

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from quorate.conversion.blobs import JOURNALED_INLINE_BYTES
 from quorate.conversion.codec import Codec, find_change, has_record, was_validated
 from quorate.conversion.converter import Argument, Converter, join_arguments, split_arguments
-from quorate.conversion.plain import SCALARS, ConversionError, convert_named, encode_json
+from quorate.conversion.plain import SCALARS, ConversionError, convert_named, encode_json, exact_types
 from quorate.conversion.restoration import normalize, restoring
 from quorate.conversion.untyped import TAG_BYTES, AnyCodec
 from quorate.conversion.value_types import ValueTypes
@@ -231,6 +231,7 @@ class RecordedValues:
     def _find(self, source: Observed) -> Sequence[Observed]:
         return self._observations.find(source.kind, source.name)
 
+    @exact_types()  # If a validator creates a `Counter`, a replay must not see a `dict` instead.
     def _accept(self, source: Observed, codec: Codec, data: Any, name: str) -> tuple[Any, Observed]:
         """Convert `data` for the first time. Return the value, and an observation from which `_restore` gets it again.
 
@@ -354,7 +355,7 @@ class RecordedValues:
     def _record_new_fields(self, source: Observed, codec: Codec, value: Any, subject: str) -> None:
         """Record a value with the defaults of its new fields, so that a generated default stays the same."""
         try:
-            with restoring():
+            with restoring(), exact_types():
                 form = convert_named("", codec.encode, value, True)  # `True` allows references in the value.
         except ConversionError as error:
             raise DivergenceError(f"the defaults of the new fields in {subject} cannot be recorded: {error}") from None

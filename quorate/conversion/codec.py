@@ -14,6 +14,7 @@ import msgspec
 from quorate.conversion.plain import (
     JSON_NAMES,
     ConversionError,
+    to_builtin,
     to_plain,
     unwrap_numpy,
 )
@@ -149,8 +150,13 @@ def call_user_code(name: str, function: Callable[..., Any], /, *args: Any, **kwa
 
 
 def find_change(original: Any, decoded: Any) -> ConversionError | None:
-    """Compare a value with the result of its round trip, including the types and time zones of all of its parts."""
+    """Compare a value with the result of its round trip, including the types and time zones of all of its parts.
+
+    Except within `exact_types`, a subclass of `dict` or `list` may arrive as that type, as without an annotation.
+    """
     original = unwrap_numpy(original)
+    if type(decoded) in (dict, list):
+        original = to_builtin(original)
     if type(original) is not type(decoded) and not (type(original) is int and type(decoded) is float):
         return ConversionError(f"a value of type {type(original).__name__} would arrive as {type(decoded).__name__}")
     before = list_parts(original)

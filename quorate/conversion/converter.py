@@ -15,7 +15,14 @@ import msgspec
 from quorate.conversion.annotations import Scope, UnresolvedNameError, UnsupportedTypeError
 from quorate.conversion.codec import Codec, has_record
 from quorate.conversion.compiler import Compiler, make_unusable
-from quorate.conversion.plain import ConversionError, UntypedValueError, convert_named, decode_exact, to_plain
+from quorate.conversion.plain import (
+    ConversionError,
+    UntypedValueError,
+    convert_named,
+    decode_exact,
+    exact_types,
+    to_plain,
+)
 from quorate.conversion.references import is_reference
 from quorate.conversion.restoration import RecordTraits, merge_traits, restoring
 from quorate.conversion.untyped import decode_tags
@@ -120,7 +127,7 @@ class Converter:
         defaults = {}
         for name, parameter in self._signature.parameters.items():
             if parameter.default is not Parameter.empty:
-                with contextlib.suppress(ConversionError), restoring():
+                with contextlib.suppress(ConversionError), restoring(), exact_types():
                     defaults[name] = convert_named(name, codecs[name].encode, parameter.default, True)
         return defaults
 

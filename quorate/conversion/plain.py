@@ -5,7 +5,9 @@ Invariant: an error names the location and type of a value but never shows the v
 
 import math
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final, Self
 
 import msgspec
@@ -33,6 +35,19 @@ _ADVICE: Final = "convert it first, for example with msgspec.to_builtins"
 _STRINGS: Final = frozenset({str})
 _OBJECTS: Final = frozenset({dict})
 _DOLLAR: Final = ord("$")
+_TO_BUILTIN: Final[dict[type, Callable[[Any], Any]]] = {
+    # Like `json`, call `items`. A dictionary of form fields stores lists, but presents one value for each name.
+    dict: lambda value: dict(value.items()),
+    list: list,
+    tuple: tuple,
+    set: set,
+    frozenset: frozenset,
+    # `str(value)` would call the subclass, and return the name of an enum member instead of its value.
+    str: str.__str__,
+    int: int.__index__,
+    float: float.__float__,
+}
+_needs_exact_types = ContextVar("quorate_needs_exact_types", default=False)
 
 Tagger = Callable[[Any, bool], Any]
 """Returns the JSON form of a value that is not plain JSON. The flag says whether it may contain handles."""
@@ -100,6 +115,24 @@ def unwrap_numpy(value: Any) -> Any:
     return value
 
 
+@contextmanager
+def exact_types() -> Iterator[None]:
+    """Reject the subclasses of built-in types that no annotation covers, for a caller that must preserve them."""
+    token = _needs_exact_types.set(True)
+    try:
+        yield
+    finally:
+        _needs_exact_types.reset(token)
+
+
+def to_builtin(value: Any) -> Any:
+    """Convert an instance of a subclass of a built-in type, such as a `Counter`. Return any other value unchanged."""
+    cls = type(value)
+    if cls in _TO_BUILTIN or cls is bool or _needs_exact_types.get():
+        return value
+    return next((convert(value) for base, convert in _TO_BUILTIN.items() if issubclass(cls, base)), value)
+
+
 def check_finite(value: float) -> float:
     if not math.isfinite(value):
         raise ConversionError("JSON cannot represent NaN or infinity; use None or a Decimal instead")
@@ -129,6 +162,8 @@ def to_plain(value: Any, references: bool = False, tag: Tagger | None = None) ->
         return value if isinstance(value, Reference) else Reference({"$result": value.id})
     if type(unwrapped := unwrap_numpy(value)) is not kind:
         return to_plain(unwrapped)
+    if (builtin := to_builtin(value)) is not value:
+        return to_plain(builtin, references, tag)
     if tag is None:
         raise UntypedValueError(f"a value of type {kind.__name__} is not plain JSON and would not keep its type")
     return tag(value, references)
@@ -151,7 +186,7 @@ def _to_plain_object(value: dict[Any, Any], references: bool, tag: Tagger | None
 
 
 def _to_plain_key(key: object) -> str:
-    name = unwrap_numpy(key)
+    name = to_builtin(unwrap_numpy(key))
     if type(name) is not str:
         raise UntypedValueError(f"a key of type {type(key).__name__} is not plain JSON and would become a string")
     return name

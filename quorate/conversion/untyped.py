@@ -1,7 +1,8 @@
 """Convert values that have no annotation.
 
 Plain JSON stays as it is. Any other supported value becomes a tagged object, such as
-`{"$quorate": "decimal", "value": "19.99"}`, which the codecs of annotated types accept as well.
+`{"$quorate": "decimal", "value": "19.99"}`, which the codecs of annotated types accept as well. An instance of a
+subclass of a built-in type is sent as that type.
 
 Invariants:
 - A dictionary that contains the tag key is itself sent as a tagged object, so data is never mistaken for a tag.

@@ -2,10 +2,11 @@
 
 import copy
 import math
-from collections import defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from http import HTTPStatus
 from typing import Annotated, Any, Unpack
 from uuid import UUID
 
@@ -14,6 +15,8 @@ import numpy
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from markupsafe import Markup
+from werkzeug.datastructures import ImmutableList, MultiDict
 
 import quorate
 from quorate.conversion.plain import decode_exact
@@ -101,6 +104,35 @@ def test_equal_value_arrives_as_the_annotated_type(annotation: Any, value: Any, 
     assert repr(send(make_identity(annotation), value)["value"]) == repr(expected)
 
 
+@pytest.mark.parametrize(
+    ("annotation", "value", "expected"),
+    [
+        (Any, Counter("aab"), {"a": 2, "b": 1}),
+        (Any, defaultdict(list, {7: [Decimal(1)]}), {7: [Decimal(1)]}),
+        (Any, MultiDict([("a", "1")]), {"a": "1"}),
+        (Any, ImmutableList([OrderedDict(b=1, a=2)]), [{"b": 1, "a": 2}]),
+        (Any, m.Point(Decimal(1), 2), (Decimal(1), 2)),
+        (Any, [type("Tags", (base,), {})("a") for base in (set, frozenset)], [{"a"}, frozenset("a")]),
+        (Any, {m.Size.SMALL: [Markup("<p>"), HTTPStatus.OK]}, {"s": ["<p>", 200]}),
+        (Any, OrderedDict({"$quorate": "tuple", "value": []}), {"$quorate": "tuple", "value": []}),
+        (dict, {"services": [OrderedDict(port=22)]}, {"services": [{"port": 22}]}),
+        (dict[str, int] | m.Cat, Counter(a=1), {"a": 1}),
+        (dict[int, int] | dict[str, Any], {"a": Counter(b=1)}, {"a": {"b": 1}}),
+    ],
+)
+def test_subclass_of_a_builtin_type_arrives_as_that_type(annotation: Any, value: Any, expected: Any) -> None:
+    task = make_identity(annotation)
+    result = encode_result(value, task.handler, make_context())
+    assert isinstance(result, bytes)
+    assert repr(task.handler.converter.decode_result(msgspec.json.decode(result))) == repr(expected)
+    assert repr(send(task, value)["value"]) == repr(expected)
+
+
+def test_field_of_a_model_accepts_a_subclass_of_dict() -> None:
+    user = m.User.model_validate({"name": "a", "extra": [Counter(b=1)]})
+    assert repr(send(make_identity(m.User), user)["value"].extra) == "[{'b': 1}]"
+
+
 CYCLE: list[Any] = []
 CYCLE.append(CYCLE)
 
@@ -111,8 +143,9 @@ CYCLE.append(CYCLE)
         (Any, m.LINE, "value: a value of type Line is not plain JSON.*annotate it"),
         (Any, {"a": [(1, 2j)]}, r"value.a\[0\]\[1\]: a value of type complex"),
         (dict, {1j: "a"}, "invalid key: .*complex"),
-        (Any, defaultdict(int), "type defaultdict"),
-        (Any, m.Size.SMALL, "type Size"),
+        (Any, defaultdict(list, a=[1j]), r"value.a\[0\]: a value of type complex"),
+        (Any, m.Color.RED, "type Color"),
+        (tuple[Decimal, int] | m.Point, m.Point(Decimal(1)), "Point would arrive as tuple"),
         (Any, numpy.zeros(1), "type ndarray"),
         (Any, CYCLE, "contains itself"),
         (Any, [math.inf], "NaN or infinity"),
