@@ -20,6 +20,9 @@ NO_WRAP_COLUMNS = frozenset({"id", "state", "group"})
 """Columns that are never wrapped, so that their values can be copied."""
 PIPE_WIDTH = 100_000
 """The line width when stdout is not a terminal, which effectively disables wrapping."""
+PAYLOAD_FIELDS = ("args", "result")
+PAYLOAD_CHARS = 1_000
+"""The length at which a record shortens arguments or a result, which would otherwise push the rest off the screen."""
 
 
 class Output:
@@ -44,6 +47,9 @@ class Output:
         error = value.get("error")
         traceback = error.get("traceback", "") if isinstance(error, dict) else ""
         fields = {name: text for name, part in value.items() if (text := format_field(name, part))}
+        for name in PAYLOAD_FIELDS:
+            if len(text := fields.get(name, "")) > PAYLOAD_CHARS:
+                fields[name] = f"{text[:PAYLOAD_CHARS]}... ({len(text):,} characters; JSON output has all of them)"
         width = max(map(len, fields), default=0)
         for name, text in fields.items():
             click.echo(f"{name:<{width}}  {text}")

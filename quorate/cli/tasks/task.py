@@ -180,6 +180,7 @@ def show(connection: CliConnection, task_id: str, consistency: Any) -> None:
     """Show a task, with its progress or its journal.
 
     Fields that have their default value, and journal entries that only a replay needs, appear only in JSON output.
+    So does the rest of long arguments or a long result.
     """
     client = connection.client()
     info = client.task(task_id).info(consistency)

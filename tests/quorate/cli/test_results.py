@@ -87,6 +87,22 @@ def test_task_wait_prints_the_result_and_task_show_omits_defaults(capsys: pytest
     assert not fields.keys() & {"phase", "at_deadline", "total_timeout", "on_dependency_failure", "partition"}
 
 
+def test_only_json_output_and_task_wait_print_all_of_a_long_value(url: str, capsys: pytest.CaptureFixture[str]) -> None:
+    value = "host " * 8_000
+    with quorate.Client(url) as client:
+        finished = client.submit(identity, value)
+        finished.result(60)
+        held = client.submit(identity.options(held=True), value)
+    for command, task in (("show", finished), ("cancel", held)):
+        assert main(["task", command, task.id]) == 0
+        printed = capsys.readouterr().out
+        assert len(printed) < 3_000
+        assert "40,012 characters" in printed
+    for words in (["show", finished.id, "-o", "json"], ["wait", finished.id]):
+        assert main(["task", *words]) == 0
+        assert value in capsys.readouterr().out
+
+
 def test_failures_warns_about_a_workflow_whose_compensation_has_failed(
     url: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
