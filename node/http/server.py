@@ -181,7 +181,10 @@ class HttpServer:
         peer = service.peer
         started_at = service.peer.now()
         task_metrics = TaskMetrics(
-            peer.id, service.monitor.statistics, lambda: peer.wall_ms() - round((peer.now() - started_at) * 1000)
+            peer.id,
+            lambda: peer.machine,
+            service.monitor.statistics,
+            lambda: peer.wall_ms() - round((peer.now() - started_at) * 1000),
         )
         for collector in (self._request_metrics, PeerCollector(service, self._limiter), task_metrics):
             service.registry.register(collector)

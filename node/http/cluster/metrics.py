@@ -3,17 +3,19 @@
 Invariants:
 - Requests and events are counted as they happen. All other values are read during a scrape.
 - Labels never contain task IDs, which would make the number of series unbounded.
+- A series whose labels are known reports zero instead of being absent. Prometheus does not see the increase with which
+  a counter first appears, and leaves a missing gauge out of averages.
 - At most `MAX_QUEUES` queues have series of their own. The others are combined under the queue `other`.
 - The cardinality of task metrics is bounded by `MAX_SERIES` combinations of namespace, queue and handler, and by
   `MAX_ERROR_TYPES` error types. Further values are counted as `other`.
 """
 
-import collections
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache, partial
-from heapq import nlargest
-from typing import Any, Final
+from heapq import nlargest, nsmallest
+from itertools import product
+from typing import Any, Final, get_args
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, Counter, Histogram
@@ -22,7 +24,12 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from quorate.api import cluster as api
+from quorate.api.parameters import DEFAULT_NAMESPACE
+from quorate.api.tasks import SUBMIT
 from quorate.consensus.execution.placement import NO_LOAD
+from quorate.consensus.fsm import StateMachine
+from quorate.consensus.fsm.queries.tasks import LIVE_STATES
+from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.store.task_indexes import PARKED_REASONS
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
@@ -34,10 +41,17 @@ from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.node.http.request import HttpRequest
 from quorate.node.http.route import route
 from quorate.node.http.service import HttpService
+from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import TERMINAL_STATES
 from quorate.scheduling.placement.resources import SCALE
 
 OUTCOMES: Final = ("fired", "triggered", "skipped", "missed")
+BLOCKING_REASONS: Final = ("circuit_open", "no_free_peer", "no_suitable_peer", "paused", "quota", "throttled")
+OWN_ERROR_TYPES: Final = ("BadArguments", "ProcessDied", "ResultNotSerializable", "ResultTooLarge", "TimeoutError")
+"""The usual failures that a peer detects itself. The types of a handler's exceptions are not known in advance."""
+PEER_ERROR_STATUSES: Final = (429, 500, 503, 504)
+"""The statuses that report the state of the peer instead of a mistake in the request. Any operation can get them."""
+DEFAULT_QUEUE: Final = "default"
 
 REQUEST_BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 TASK_BUCKETS_S: Final = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
@@ -77,6 +91,10 @@ def build_counter(name: str, description: str, label: str, values: Mapping[Any, 
     return family
 
 
+def _find_declared_queue(handler: HandlerRecord) -> str:
+    return (handler.declared and handler.declared.queue) or DEFAULT_QUEUE
+
+
 class _RecordedMetrics(Collector):
     """Exports the metrics in `_registry` without their `_created` series.
 
@@ -100,16 +118,22 @@ class TaskMetrics(_RecordedMetrics):
     The events also feed `statistics`, which counts replayed events too.
     """
 
-    def __init__(self, peer_id: str, statistics: TaskStatistics, started_ms: Callable[[], int] = lambda: 0) -> None:
+    def __init__(
+        self,
+        peer_id: str,
+        machine: Callable[[], StateMachine],
+        statistics: TaskStatistics,
+        started_ms: Callable[[], int] = lambda: 0,
+    ) -> None:
         """Ignore the events that a restarted peer replays from the log.
 
         `started_ms` returns the Unix time at which the peer started, which changes if the clock is corrected.
         """
         super().__init__()
         self._peer_id = peer_id
+        self._machine = machine
         self._statistics = statistics
         self._started_ms: Callable[[], int] | None = started_ms
-        # Prometheus does not see the increase with which a series first appears, so these series start at zero.
         self._finished = dict.fromkeys(sorted(TERMINAL_STATES), 0)
         histogram = partial(Histogram, labelnames=_LABELS, registry=self._registry, buckets=TASK_BUCKETS_S)
         waits = histogram("quorate_task_wait_seconds", "Time from ready to running for attempts on this peer")
@@ -118,7 +142,7 @@ class TaskMetrics(_RecordedMetrics):
         self._run_times = cache(runs.labels)
         description = "Failed attempts on this peer that will be retried"
         self._retries = Counter("quorate_task_retries", description, _LABELS, registry=self._registry)
-        self._failures: dict[str, int] = {}
+        self._failures = dict.fromkeys((*OWN_ERROR_TYPES, OTHER), 0)
         self._occurrences = dict.fromkeys(OUTCOMES, 0)
         self._series: set[Series] = set()
 
@@ -169,11 +193,31 @@ class TaskMetrics(_RecordedMetrics):
 
     def _series_for(self, event: TaskEvent) -> Series:
         series = (event.namespace, event.queue, event.handler)
-        if len(self._series) < MAX_SERIES:
-            self._series.add(series)
+        if series not in self._series and len(self._series) < MAX_SERIES:
+            self._add_series(series)
         return series if series in self._series else _OTHERS
 
+    def _add_series(self, series: Series) -> None:
+        self._series.add(series)
+        self._start_at_zero(series)
+        if len(self._series) == MAX_SERIES:
+            self._start_at_zero(_OTHERS)
+
+    def _start_at_zero(self, series: Series) -> None:
+        self._wait_times(*series)
+        self._run_times(*series)
+        self._retries.labels(*series)
+
+    def _add_declared_series(self) -> None:
+        """Add the series of this peer's handlers. Unused ones must leave room for other queues and namespaces."""
+        machine = self._machine()
+        session = machine.sessions.get(self._peer_id)
+        for name in session.info.handlers if session else ():
+            if len(self._series) < MAX_SERIES // 2 and not name.startswith("builtin."):
+                self._add_series((DEFAULT_NAMESPACE, _find_declared_queue(machine.handlers[name]), name))
+
     def collect(self) -> Iterator[Metric]:
+        self._add_declared_series()
         yield from super().collect()
         description = "Failed attempts on this peer, by error type"
         yield build_counter("quorate_task_failures", description, "type", self._failures)
@@ -184,7 +228,10 @@ class TaskMetrics(_RecordedMetrics):
 
 
 class RequestMetrics(_RecordedMetrics):
-    """Request counts and durations by operation name. Paths are not used, because they contain IDs."""
+    """Request counts and durations by operation name. Paths are not used, because they contain IDs.
+
+    Most clusters use few of the operations, so only the series of submissions exist before the first request.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -199,7 +246,16 @@ class RequestMetrics(_RecordedMetrics):
             buckets=REQUEST_BUCKETS_S,
         )
         self._counts = cache(counts.labels)
-        self._durations = cache(durations.labels)
+
+        @cache
+        def start_operation(operation: str) -> Histogram:
+            for status in PEER_ERROR_STATUSES:
+                counts.labels(operation, status)
+            return durations.labels(operation)
+
+        self._durations = start_operation
+        start_operation(SUBMIT.name)
+        counts.labels(SUBMIT.name, SUBMIT.status)
 
     def observe(self, operation: str, status: int, duration_s: float) -> None:
         self._counts(operation, status).inc()
@@ -210,6 +266,9 @@ class RequestMetrics(_RecordedMetrics):
 class PeerCollector(Collector):
     service: HttpService
     limiter: ConnectionLimiter
+    _named_queues: list[str] = field(default_factory=list)
+    """The queues that had series of their own in the last scrape."""
+    _has_other_queues: bool = False
 
     def collect(self) -> Iterator[Metric]:
         status = self.service.peer.status()
@@ -298,8 +357,14 @@ class PeerCollector(Collector):
 
     def _queues(self) -> Iterator[Metric]:
         counts = self.service.peer.machine.counts()
-        named = set(nlargest(MAX_QUEUES, counts, key=lambda queue: sum(counts[queue].values())))
-        totals: collections.Counter[tuple[str, str]] = collections.Counter()
+        # `nlargest` is stable, so the order of the idle queues decides which of them keep their series.
+        sizes = dict.fromkeys([*self._list_known_queues(), *self._named_queues], 0)
+        sizes |= {queue: sum(states.values()) for queue, states in counts.items()}
+        self._named_queues = nlargest(MAX_QUEUES, sizes, key=sizes.__getitem__)
+        self._has_other_queues |= len(sizes) > MAX_QUEUES
+        labels = [*self._named_queues, OTHER] if self._has_other_queues else self._named_queues
+        named = set(self._named_queues)
+        totals = dict.fromkeys(product(labels, LIVE_STATES), 0)
         for queue, states in counts.items():
             for state, count in states.items():
                 totals[queue if queue in named else OTHER, state] += count
@@ -308,7 +373,7 @@ class PeerCollector(Collector):
         )
         yield build_gauge("quorate_tasks", description, ["queue", "state"], totals)
         now_ms = self.service.peer.wall_ms()
-        waits_s = {queue: 0.0 for queue, _ in totals}
+        waits_s = dict.fromkeys(labels, 0.0)
         for queue, ready_ms in self.service.peer.machine.oldest_ready_ms().items():
             label = queue if queue in named else OTHER
             waits_s[label] = max(waits_s[label], (now_ms - ready_ms) / 1000)
@@ -317,27 +382,37 @@ class PeerCollector(Collector):
         )
         yield build_gauge("quorate_oldest_ready_task_seconds", description, ["queue"], waits_s)
 
+    def _list_known_queues(self) -> list[str]:
+        """List the queues that handlers declare, that have settings or that have recently been used."""
+        machine = self.service.peer.machine
+        declared = sorted(set(map(_find_declared_queue, machine.handlers.values())))
+        used = [queue for _namespace, queue in machine.queues.addresses(None, ("", ""), MAX_QUEUES)]
+        return [DEFAULT_QUEUE, *declared, *used]
+
     def _tickets(self) -> Metric:
-        coordination = self.service.peer.machine.coordination
+        counts = self.service.peer.machine.coordination.ticket_counts
         tickets = {
-            (kind, "held" if is_held else "waiting"): count
-            for (kind, is_held), count in sorted(coordination.ticket_counts.items())
+            (kind, "held" if is_held else "waiting"): counts.get((kind, is_held), 0)
+            for kind, is_held in product(get_args(PrimitiveKind), (True, False))
         }
         description = "Holders and waiters of locks, semaphores, elections, memberships and rings"
         return build_gauge("quorate_lock_tickets", description, ["kind", "state"], tickets)
 
     def _breakers(self) -> Metric:
-        """Report the open and half-open circuit breakers. Closed ones are omitted to limit the number of series."""
-        tripped = {
-            key: 1.0 if breaker.state == "open" else 0.5
-            for key, breaker in sorted(self.service.peer.machine.breakers.items())
-            if breaker.state != "closed"
-        }
-        return build_gauge("quorate_breaker_open", "Circuit breakers: 1 open, 0.5 half-open", ["kind", "name"], tripped)
+        """Report all open and half-open circuit breakers, and at most `MAX_SERIES` closed ones."""
+        machine = self.service.peer.machine
+        handlers = machine.handlers.values()
+        declared = [("handler", each.name) for each in handlers if each.declared and each.declared.breaker]
+        values = dict.fromkeys(nsmallest(MAX_SERIES, {*declared, *machine.breakers}), 0.0)
+        for key, breaker in sorted(machine.breakers.items()):
+            if breaker.state != "closed":
+                values[key] = 1.0 if breaker.state == "open" else 0.5
+        description = "Circuit breakers: 1 open, 0.5 half-open, 0 closed"
+        return build_gauge("quorate_breaker_open", description, ["kind", "name"], values)
 
     def _blocked_tasks(self) -> Iterator[Metric]:
         machine = self.service.peer.machine
-        waiting = {"no_suitable_peer": 0, "no_free_peer": 0} | dict(machine.count_by_blocking_reason())
+        waiting = dict.fromkeys(BLOCKING_REASONS, 0) | machine.count_by_blocking_reason()
         waiting.pop("", None)
         yield build_gauge("quorate_waiting_tasks", "Ready tasks that no peer can run, by reason", ["reason"], waiting)
         parked = machine.count_parked(machine.live_namespaces)

@@ -29,7 +29,7 @@ def test_metric_counts_scheduled_runs_by_outcome_unless_they_are_replayed(is_rep
     next_ms = fires.log.wall_ms + EVERY_MS
     fires.log.done(msgspec.structs.replace(fires.fire(), fires_ms=0, next_ms=next_ms, missed=11))
     statistics = TaskStatistics(lambda: fires.log.wall_ms, lambda: fires.log.machine)
-    metrics = TaskMetrics("a", statistics, lambda: fires.log.wall_ms + 1 if is_replay else 0)
+    metrics = TaskMetrics("a", lambda: fires.log.machine, statistics, lambda: fires.log.wall_ms + 1 if is_replay else 0)
     metrics.on_events(stamped(fires.log.changes))
     (family,) = [family for family in metrics.collect() if family.name == "quorate_schedule_occurrences"]
     counted = {sample.labels["outcome"]: sample.value for sample in family.samples if sample.value}

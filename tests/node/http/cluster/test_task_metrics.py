@@ -3,8 +3,11 @@
 from prometheus_client import CollectorRegistry
 from prometheus_client.parser import text_string_to_metric_families
 
+from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.node.http.cluster.metrics import MAX_ERROR_TYPES, MAX_QUEUES, MAX_SERIES, OTHER, TaskMetrics
 from quorate.node.http.monitoring.statistics import TaskStatistics
+from quorate.scheduling.model.breaker import BreakerRule
+from quorate.scheduling.model.declaration import Declaration
 from tests.node.http.conftest import Site
 from tests.node.http.fake_peer import ME, FakePeer
 
@@ -27,7 +30,7 @@ async def test_attempt_is_recorded_in_handler_histograms(site: Site) -> None:
 async def test_attempts_of_other_peers_are_not_counted() -> None:
     """A peer counts only the task attempts that it ran, so that a sum over all peers counts each attempt once."""
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics("b", TaskStatistics(peer.wall_ms, lambda: peer.machine))
+    metrics = TaskMetrics("b", lambda: peer.machine, TaskStatistics(peer.wall_ms, lambda: peer.machine))
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     peer.succeed(peer.put())
@@ -39,7 +42,9 @@ async def test_attempts_of_other_peers_are_not_counted() -> None:
 async def test_events_replayed_after_a_restart_are_not_counted() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
     started_ms = peer.wall_ms() + 5_000
-    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms, lambda: peer.machine), lambda: started_ms)
+    metrics = TaskMetrics(
+        ME, lambda: peer.machine, TaskStatistics(peer.wall_ms, lambda: peer.machine), lambda: started_ms
+    )
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     peer.fail(peer.put())
@@ -53,7 +58,41 @@ async def test_events_replayed_after_a_restart_are_not_counted() -> None:
 async def scrape_by_queue(site: Site, name: str) -> dict[str, float]:
     async with site.http.get("/metrics") as response:
         families = text_string_to_metric_families(await response.text())
-    return {s.labels["queue"]: s.value for family in families for s in family.samples if s.name == name}
+    samples = [s for family in families for s in family.samples if s.name == name]
+    return {s.labels["queue"]: s.value for s in samples if s.labels.get("state", "ready") == "ready"}
+
+
+async def test_series_with_known_labels_start_at_zero(site: Site) -> None:
+    declared = Declaration("shop.mail", queue="mail", breaker=BreakerRule())
+    site.peer.machine._store.handlers.put(HandlerRecord("shop.mail", declared))
+    task = {"namespace": "default", "queue": "default", "handler": "shop.ship"}
+    for name, labels in (
+        ("quorate_tasks", {"queue": "default", "state": "running"}),
+        ("quorate_tasks", {"queue": "mail", "state": "ready"}),
+        ("quorate_oldest_ready_task_seconds", {"queue": "mail"}),
+        ("quorate_waiting_tasks", {"reason": "paused"}),
+        ("quorate_lock_tickets", {"kind": "semaphore", "state": "waiting"}),
+        ("quorate_breaker_open", {"kind": "handler", "name": "shop.mail"}),
+        ("quorate_task_retries_total", task),
+        ("quorate_task_run_seconds_count", task),
+        ("quorate_task_wait_seconds_count", task),
+        ("quorate_task_failures_total", {"type": "TimeoutError"}),
+        ("quorate_http_requests_total", {"operation": "submit", "status": "503"}),
+        ("quorate_http_request_seconds_count", {"operation": "submit"}),
+    ):
+        assert site.registry.get_sample_value(name, labels) == 0, (name, labels)
+
+
+async def test_queue_keeps_its_series_after_its_tasks_have_finished(site: Site) -> None:
+    site.peer.succeed(site.peer.put(queue="quick"))
+    task = site.peer.put(queue="slow", held=True)
+    assert site.registry.get_sample_value("quorate_tasks", {"queue": "slow", "state": "held"}) == 1
+    await site.post(f"/v1/tasks/{task}/cancel", {})
+    assert site.registry.get_sample_value("quorate_tasks", {"queue": "slow", "state": "held"}) == 0
+    for name in ("quorate_tasks", "quorate_oldest_ready_task_seconds"):
+        assert await scrape_by_queue(site, name) == {"default": 0, "quick": 0, "slow": 0}
+    labels = {"namespace": "default", "queue": "quick", "handler": "shop.charge"}
+    assert site.registry.get_sample_value("quorate_task_retries_total", labels) == 0
 
 
 async def test_oldest_ready_task_is_found_behind_a_higher_priority(site: Site) -> None:
@@ -62,7 +101,7 @@ async def test_oldest_ready_task_is_found_behind_a_higher_priority(site: Site) -
     site.peer.advance_time(3)
     site.peer.put(queue="slow", priority=100)
     waits = await scrape_by_queue(site, "quorate_oldest_ready_task_seconds")
-    assert {queue: round(seconds) for queue, seconds in waits.items()} == {"slow": 3, "busy": 0}
+    assert {queue: round(seconds) for queue, seconds in waits.items()} == {"slow": 3, "busy": 0, "default": 0}
 
 
 async def test_smallest_queues_are_combined(site: Site) -> None:
@@ -75,9 +114,18 @@ async def test_smallest_queues_are_combined(site: Site) -> None:
     assert (await scrape_by_queue(site, "quorate_oldest_ready_task_seconds")).keys() == counts.keys()
 
 
+async def test_idle_queues_give_up_their_series_for_busy_ones(site: Site) -> None:
+    for task in [site.peer.put(queue=f"q{n}") for n in range(MAX_QUEUES)]:
+        site.peer.succeed(task)
+    await scrape_by_queue(site, "quorate_tasks")
+    site.peer.put(queue="z")
+    counts = await scrape_by_queue(site, "quorate_tasks")
+    assert (len(counts), counts["z"], counts["default"], counts[OTHER]) == (MAX_QUEUES + 1, 1, 0, 0)
+
+
 async def test_metric_label_cardinality_is_bounded() -> None:
     peer, registry = FakePeer(), CollectorRegistry()
-    metrics = TaskMetrics(ME, TaskStatistics(peer.wall_ms, lambda: peer.machine))
+    metrics = TaskMetrics(ME, lambda: peer.machine, TaskStatistics(peer.wall_ms, lambda: peer.machine))
     registry.register(metrics)
     peer.subscribe(None, metrics.on_events)
     for n in range(MAX_SERIES + 50):
