@@ -31,6 +31,7 @@ async def enter_async_scopes(stack: AsyncExitStack[Any], context: Context) -> No
 
 
 def _has_sqlalchemy() -> bool:
+    """Return whether the application has imported the ORM of SQLAlchemy 1.4 or later."""
     return hasattr(sys.modules.get("sqlalchemy.orm"), "ORMExecuteState")
 
 

@@ -10,6 +10,8 @@ Invariants:
 - In a test mode, an attempt instead joins the open transaction of the caller's session, and never ends it.
 """
 
+from __future__ import annotations  # The classes of SQLAlchemy 1.4 are not generic.
+
 import asyncio
 import sys
 import threading
@@ -17,8 +19,8 @@ import weakref
 from contextvars import ContextVar, Token
 from typing import Any
 
-from sqlalchemy import Connection, Engine, event
-from sqlalchemy.engine import ExceptionContext
+from sqlalchemy import event
+from sqlalchemy.engine import Connection, Engine, ExceptionContext
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from sqlalchemy.util import ScopedRegistry, ThreadLocalRegistry, greenlet_spawn
 
@@ -33,7 +35,7 @@ SHARED_SESSION = (
 User = threading.Thread | asyncio.Task[Any]
 """The thread or asyncio task that uses a session."""
 
-_scope: ContextVar["SessionScope | None"] = ContextVar("quorate_session_scope", default=None)
+_scope: ContextVar[SessionScope | None] = ContextVar("quorate_session_scope", default=None)
 _owners = weakref.WeakKeyDictionary[Session, "SessionScope"]()
 """The attempt that has begun the open transaction of each session."""
 _is_watching = threading.Event()
@@ -42,7 +44,7 @@ _is_watching = threading.Event()
 class SessionScope:
     """The sessions of one attempt. It is a context manager, and an async one for an async attempt."""
 
-    _token: Token["SessionScope | None"]
+    _token: Token[SessionScope | None]
 
     def __init__(self, *, is_in_test_mode: bool) -> None:
         self.is_in_test_mode = is_in_test_mode
@@ -79,7 +81,9 @@ class SessionScope:
         options = {}
         # A test may bind its session to a connection that it rolls back afterwards. New sessions then use that too.
         if test_session is not None and isinstance(_unwrap(test_session).bind, Connection):
-            options = {"bind": test_session.bind, "join_transaction_mode": _unwrap(test_session).join_transaction_mode}
+            options["bind"] = test_session.bind
+            if mode := getattr(_unwrap(test_session), "join_transaction_mode", None):  # SQLAlchemy 1.4 has none.
+                options["join_transaction_mode"] = mode
 
         def create() -> Any:
             session = shared.createfunc(**options)
