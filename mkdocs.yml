@@ -48,8 +48,10 @@ markdown_extensions:
 nav:
   - Home: index.md
   - Get started:
-      - Replace Celery in Django:
+      - Replace Celery in Django, Flask or FastAPI:
           - guide/django.md
+          - guide/flask.md
+          - guide/fastapi.md
           - celery.md
           - operations/one-machine.md
       - Write a durable workflow:
@@ -134,8 +136,7 @@ nav:
       - guide/builtin-handlers.md
       - guide/barriers.md
       - guide/service-registry.md
-      - guide/fastapi.md
-      - guide/flask.md
+      - guide/embedded.md
       - guide/tracing.md
       - guide/agents.md
       - guide/tooz.md

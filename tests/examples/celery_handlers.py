@@ -196,3 +196,8 @@ def shared_pid() -> int:
 @quorate.task(isolation="process")
 def isolated_pid() -> int:
     return os.getpid()
+
+
+@quorate.task
+def return_object() -> Any:
+    return object()

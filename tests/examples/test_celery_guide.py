@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -178,13 +179,17 @@ def test_labels_and_arguments_are_stored(client: quorate.Client) -> None:
     assert handle.info().args == {"name": "source"}
 
 
-@row("The JSON serializer")
+@row("The JSON serializer", "`ignore_result`")
 def test_types(client: quorate.Client) -> None:
     values = [uuid4(), datetime.now(UTC), date(2030, 1, 2), Decimal("1.10"), b"\xff", (1, 2), {3: {4}}]
     assert app.echo.submit(values).result(WAIT_S) == values
     assert app.mirror.submit(app.Point(1, 2)).result(WAIT_S) == app.Point(2, 1)
     with pytest.raises(TypeError):
         app.echo.submit(app.Point(1, 2))
+    assert app.echo.submit(Counter("aab")).result(WAIT_S) == {"a": 2, "b": 1}
+    assert app.echo.submit(None).result(WAIT_S) is None
+    with pytest.raises(quorate.TaskFailedError, match="cannot be stored"):
+        app.return_object.submit().result(WAIT_S)
 
 
 @row("Large messages")

@@ -71,7 +71,7 @@ def server(tmp_path: Path) -> Iterator[Server]:
 
 
 def test_guide_shows_the_example_files() -> None:
-    guide = (ROOT / "docs/guide/fastapi.md").read_text("utf-8")
+    guide = (ROOT / "docs/guide/embedded.md").read_text("utf-8")
     assert (EXAMPLE / "main.py").read_text("utf-8") in guide
     assert (EXAMPLE / "cluster.yaml").read_text("utf-8") in guide
 

@@ -353,6 +353,17 @@ def transactional_submissions(site: Installation, name: str) -> Stages:
     assert sorted(site.list_effects(name)) == ["django", "mail", "sqlalchemy"]
 
 
+def flask_and_fastapi(site: Installation, name: str) -> Stages:
+    held = site.submit_from_views(name)
+    yield
+    for task in held:
+        site.client.ready(task)
+    receipts = [read_result(site, task) for task in held]
+    yield
+    assert [read_result(site, task) for task in held] == receipts
+    assert sorted(site.list_effects(name)) == ["fastapi", "flask"]
+
+
 def access_control_and_metrics(site: Installation, name: str) -> Stages:
     principal = site.principal
     task = site.client.submit(tasks.book.options(held=True), name, "audit").id
@@ -387,6 +398,7 @@ STABLE_FEATURES: dict[str, list[Feature]] = {
     # The test modes and the fixture never contact a real cluster.
     "The test tools: the test modes, the pytest fixture and journal replay.": [journal_replay],
     "The Django and SQLAlchemy integrations.": [transactional_submissions],
+    "Flask and FastAPI applications with a standalone peer.": [flask_and_fastapi],
     "Operating one cluster or a lone peer, including access control, backups, upgrades and metrics.": [
         access_control_and_metrics
     ],

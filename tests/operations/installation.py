@@ -1,4 +1,4 @@
-"""The hosts of the application in `shop`: a lone peer that later becomes a cluster, a web process and a client."""
+"""The hosts of the application in `shop`: a lone peer that later becomes a cluster, web processes and a client."""
 
 import json
 import re
@@ -27,7 +27,7 @@ from tests.upgrades.wheels import Release
 TIMEOUT_S = 120.0
 POLL_S = 0.1
 LONE_UNIT = "quorate"
-MODULES = ("shop.tasks", "quorate.contrib.django")
+MODULES = ("shop.tasks", "shop.worker", "quorate.contrib.django")
 SHUTDOWN_S = 1
 """A task is always running, so each graceful stop takes this long."""
 SETTINGS = f"""\
@@ -185,25 +185,37 @@ class Installation(SupervisedCluster):
         )
 
     def start_application(self) -> None:
-        """Start the client and the web process, or restart them with the current addresses."""
+        """Start the client and the web processes, or restart them with the current addresses."""
         self._connections.close()
         self.client = self._connections.enter_context(self.open_client())
         variables = {f"QUORATE_{name.upper()}": value for name, value in self.credentials.items()}
         environment = self.environment({"QUORATE_ENDPOINTS": ",".join(map(self.url, self.units)), **variables})
         environment.pop("QUORATE_CLUSTER", None)
-        command = [sys.executable, "-c", "import django; django.setup(); import shop.web; shop.web.serve()"]
+        self._web = self._start_web("import django; django.setup(); import shop.web; shop.web.serve()", environment)
+        del environment["DJANGO_SETTINGS_MODULE"]
+        self._storefront = self._start_web("import shop.storefront; shop.storefront.serve()", environment)
+
+    def _start_web(self, code: str, environment: Mapping[str, str]) -> subprocess.Popen[str]:
+        command = [sys.executable, "-c", code]
         log = self._connections.enter_context((self.directory / "web.log").open("ab"))
         pipe = subprocess.PIPE
-        self._web = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, stderr=log, text=True)
-        self._connections.enter_context(self._web)
-        self._connections.callback(self._web.kill)
+        process = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, stderr=log, text=True)
+        self._connections.enter_context(process)
+        self._connections.callback(process.kill)
+        return process
 
     def submit_in_transactions(self, subject: str) -> list[str]:
-        assert self._web.stdin is not None
-        assert self._web.stdout is not None
+        return self._ask_web(self._web, subject)
+
+    def submit_from_views(self, subject: str) -> list[str]:
+        return self._ask_web(self._storefront, subject)
+
+    def _ask_web(self, process: subprocess.Popen[str], subject: str) -> list[str]:
+        assert process.stdin is not None
+        assert process.stdout is not None
         with self._web_lock:
-            print(subject, file=self._web.stdin, flush=True)
-            ids = self._web.stdout.readline().split()
+            print(subject, file=process.stdin, flush=True)
+            ids = process.stdout.readline().split()
         assert ids, (self.directory / "web.log").read_text("utf-8")
         return ids
 
