@@ -113,7 +113,7 @@ stock: venv ## compare unmodified PySyncObj with Quorate on the same simulator s
 formats: $(TEST_ENV) ## record new logs as test fixtures; with RELEASE=x.y.z, record all file formats of a release
 	@$(BIN)/python -m tests.formats $(RELEASE) $(ARGS)
 
-test-lowest: venv ## test the lowest declared version of each dependency, and the pytest plugin with old versions of pytest
+test-lowest: venv ## test the lowest declared version of each dependency, and old versions of pytest and SQLAlchemy
 	@$(BIN)/python -m tests.release.matrix --jobs $(JOBS) lowest
 
 test-pythons: venv ## run the workflow, interruption and client tests on the other supported Pythons (PYTHONS=... selects them)

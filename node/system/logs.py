@@ -250,8 +250,7 @@ def configure_embedded_logging() -> None:
         is_peer = args and args[0].startswith("quorate.") and args[0] != "quorate.handler"
         return _QueuedLogger(args[0]) if is_peer else standard(*args)
 
-    plain = structlog.dev.plain_traceback
-    text = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=plain, pad_event_to=0)
+    text = _create_text_renderer(event_width=0, has_colors=False)
     structlog.configure(
         processors=[structlog.stdlib.filter_by_level, structlog.contextvars.merge_contextvars, text],
         wrapper_class=structlog.stdlib.BoundLogger,
@@ -333,5 +332,11 @@ def _renderers(log_format: LogFormat) -> list["Processor"]:
 
     if log_format == "json":
         return [structlog.processors.format_exc_info, structlog.processors.JSONRenderer(sort_keys=True)]
-    plain = structlog.dev.plain_traceback
-    return [structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), exception_formatter=plain, pad_event_to=28)]
+    return [_create_text_renderer(event_width=28, has_colors=sys.stderr.isatty())]
+
+
+def _create_text_renderer(*, event_width: int, has_colors: bool) -> "Processor":
+    from structlog.dev import ConsoleRenderer, plain_traceback
+
+    # The width is positional, because structlog 25.5 has renamed its parameter.
+    return ConsoleRenderer(event_width, colors=has_colors, exception_formatter=plain_traceback)

@@ -81,9 +81,6 @@ def main(args: Sequence[str] | None = None) -> int:
 
 
 def _report_error(error: BaseException, *, debug: bool) -> int:
-    if isinstance(error, click.exceptions.NoArgsIsHelpError):
-        warn(error.format_message())
-        return ExitCode.REJECTED
     hint = "This is a bug. Please run the command with QUORATE_DEBUG=1 and report the output."
     report = describe_error(error) or CommandError(f"unexpected {type(error).__name__}: {error}", hint)
     if debug:

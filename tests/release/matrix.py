@@ -2,7 +2,8 @@
 
 import argparse
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from packaging.requirements import Requirement
 
@@ -35,11 +36,16 @@ INTERPRETER_TESTS = (
 """The tests of the code that depends on details of the interpreter."""
 
 LIBRARY_TESTS = (
+    "tests/examples/guide/test_tooz_driver.py",
+    "tests/examples/test_web_guides.py",
+    "tests/formats/test_journals.py",
     "tests/node/config",
+    "tests/node/http/cluster/test_task_metrics.py",
     "tests/node/http/dashboard",
     "tests/node/http/test_bad_requests.py",
     "tests/node/http/test_protection.py",
     "tests/node/http/test_tls.py",
+    "tests/node/invocation/test_libraries.py",
     "tests/node/security/test_certs.py",
     "tests/node/system",
     "tests/node/transport",
@@ -47,6 +53,8 @@ LIBRARY_TESTS = (
     "tests/quorate/client",
     "tests/quorate/contrib",
     "tests/quorate/conversion",
+    "tests/scheduling/cron/test_calendar.py",
+    "tests/workflows/test_shared_state.py",
 )
 """The tests of the code that calls the dependencies."""
 
@@ -72,6 +80,7 @@ OLD_PYTESTS = (
     ("pytest==7.4.4", "pluggy==1.0.0"),
     ("pytest==7.0.0", "pluggy==1.2.0"),  # The oldest versions with which the fixture works.
 )
+OLD_SQLALCHEMY = "SQLAlchemy==1.4.54"
 
 
 def list_lowest_versions() -> Iterator[str]:
@@ -89,19 +98,27 @@ def list_lowest_versions() -> Iterator[str]:
 def check_lowest(parallel: list[str]) -> None:
     print("Testing the lowest versions of the dependencies.", flush=True)
     oldest = find_python(PYTHONS[0])  # Old releases have no wheels for newer versions of Python.
-    indirect = read_pins("constraints-lowest.txt")
-    pins = [*list_lowest_versions(), *indirect]
+    pins = [*list_lowest_versions(), *read_pins("constraints-lowest.txt")]
     python = create_environment(ENVIRONMENTS / "lowest", oldest, *TEST_REQUIREMENTS, overrides=pins)
     run_tests(python, *parallel, *ALL_VARIANTS, *LIBRARY_TESTS)
     run_tests(python, *REAL_PEER_TESTS)
 
     for versions in OLD_PYTESTS:
         print(f"Testing the plugin with {' and '.join(versions)}.", flush=True)
-        directory = ENVIRONMENTS / "old-pytest"
-        python = create_environment(directory, oldest, ".", "pytest", overrides=[*versions, *indirect])
-        settings = directory / "pytest.ini"
-        settings.write_text("[pytest]\nmarkers = slow\n")
-        run_tests(python, "-c", str(settings), "--noconftest", "tests/release/test_unrelated_suites.py")
+        check_application(oldest, "tests/release/test_unrelated_suites.py", versions)
+
+    print(f"Testing an application with {OLD_SQLALCHEMY}.", flush=True)
+    check_application(oldest, "tests/release/test_old_sqlalchemy.py", [OLD_SQLALCHEMY])
+
+
+def check_application(interpreter: Path, tests: str, pins: Sequence[str]) -> None:
+    """Run tests in the environment of an application that has Quorate without extras, pytest and the given packages."""
+    directory = ENVIRONMENTS / "application"
+    overrides = [*pins, *read_pins("constraints-lowest.txt")]
+    python = create_environment(directory, interpreter, ".", "pytest", *pins, overrides=overrides)
+    settings = directory / "pytest.ini"
+    settings.write_text("[pytest]\nmarkers = slow\n")
+    run_tests(python, "-c", str(settings), "--noconftest", tests)
 
 
 def check_pythons(versions: list[str], parallel: list[str]) -> None:

@@ -160,6 +160,6 @@ def test_asgiref_without_a_private_name_raises_no_error(monkeypatch: pytest.Monk
     zone, variables = Local(), contextvars.Context()
     variables.run(setattr, zone, "value", "Asia/Tokyo")
     before = dict(variables)
-    monkeypatch.delattr(f"asgiref.local.{name}")
+    monkeypatch.delattr(f"asgiref.local.{name}", raising=False)
     variables.run(adopt_locals)
     assert dict(variables) == before

@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError
-from quorate.cli.common.help import examples
+from quorate.cli.common.help import CommandGroup, examples
 from quorate.cli.common.options import CLUSTER_FILE, CLUSTER_FILE_OR_DATA
 from quorate.cli.common.output import warn
 from quorate.cli.common.revocations import revoke
@@ -37,7 +37,7 @@ def _load(file: Path, directory: Path | None) -> tuple[ClusterConfig, Path]:
     return config, directory or security_certs.certificate_directory(config)
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def certs() -> None:
     """Create, rotate and revoke TLS certificates."""
 
@@ -139,7 +139,7 @@ def _tls_section(directory: Path, base: Path) -> str:
     return "tls:\n" + "".join(f"  {name}: '{value}'\n" for name, value in paths.items())
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def tokens() -> None:
     """Create and revoke bearer tokens for HTTP clients."""
 

@@ -13,7 +13,7 @@ import click
 
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode
-from quorate.cli.common.help import examples
+from quorate.cli.common.help import CommandGroup, examples
 from quorate.cli.common.options import CLUSTER_FILE, CLUSTER_FILE_OR_DATA, EXISTING_FILE, OUTPUT, resolve_output
 from quorate.cli.common.output import warn
 from quorate.errors import ConnectError
@@ -113,7 +113,7 @@ def translate_storage_errors() -> Iterator[None]:
         raise CommandError(f"{error}.", "Nothing was changed.") from error
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def snapshot() -> None:
     """Back up and restore the cluster."""
 

@@ -24,6 +24,7 @@ from click.core import ParameterSource
 
 from quorate.api.selectors import AddressText
 from quorate.cli.common.errors import CommandError
+from quorate.cli.common.help import CommandGroup
 from quorate.cli.common.options import DIRECTORY, EXISTING_FILE, OUTPUT, Seconds
 from quorate.cli.common.output import TABLE, Output, warn
 from quorate.client.protocol.settings import resolve_settings
@@ -94,7 +95,7 @@ class ClientCommand(click.Command):
             return ctx.invoke(self.callback, CliConnection(ctx), **arguments)
 
 
-class ClientGroup(click.Group):
+class ClientGroup(CommandGroup):
     """A group whose commands are `ClientCommand`s, as are those of its subgroups."""
 
     command_class = ClientCommand

@@ -6,6 +6,9 @@ from typing import Any
 
 import click
 
+from quorate.cli.common.errors import ExitCode
+from quorate.cli.common.output import warn
+
 
 def examples(*commands: str) -> str:
     """Return an epilog that lists example invocations. Each is given without the leading `quorate`."""
@@ -14,7 +17,17 @@ def examples(*commands: str) -> str:
     return "\n".join(["\b", heading, *(f"  quorate {command}" for command in commands)])
 
 
-class LazyGroup(click.Group):
+class CommandGroup(click.Group):
+    """A group that reports a missing subcommand as a usage error. Click 8.1 would exit with 0."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not args and not ctx.resilient_parsing:
+            warn(ctx.get_help())
+            ctx.exit(ExitCode.REJECTED)
+        return super().parse_args(ctx, args)
+
+
+class LazyGroup(CommandGroup):
     """A group that imports each subcommand on first use, which keeps startup fast.
 
     Args:

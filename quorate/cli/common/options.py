@@ -18,8 +18,8 @@ from quorate.scheduling.model.task import State
 class Seconds(click.FloatRange):
     """A duration."""
 
-    def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
-        return "SECONDS"
+    def get_metavar(self, param: click.Parameter, ctx: click.Context | None = None) -> str:  # noqa: ARG002
+        return "SECONDS"  # Click 8.1 passes no context.
 
 
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)

@@ -3,6 +3,8 @@
 If the driver cannot tell whether an operation took effect, it raises an error. All its errors are tooz exceptions.
 """
 
+from __future__ import annotations  # `CoordinatorResult` is not generic in older releases of tooz.
+
 import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

@@ -57,7 +57,7 @@ def test_top_in_json_mode_prints_one_line_including_rates_for_each_refresh(top: 
 
 
 def test_terminal_view_survives_cluster_outage(top: Run, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("FORCE_COLOR", "1")  # Makes Rich treat the pipe as a terminal.
+    monkeypatch.setattr("rich.console.Console.is_terminal", True)
     responses: list[ScriptedResponse | str] = [(200, {}, msgspec.to_builtins(cluster_info())), (200, {}, {"tasks": []})]
     cluster.peers[0].script.extend([*responses, *[NO_QUORUM] * 200])
     for peer in cluster.peers[1:]:
