@@ -186,7 +186,7 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
     if not config.modules:
         return
     directory = Path(config.source.file).absolute().parent
-    errors, exit_code, unloaded, fork_obstacle = probe_imports(config.modules, directory)
+    errors, exit_code, unloaded, fork_obstacles = probe_imports(config.modules, directory)
     for position, name in enumerate(config.modules):
         subject = f"module {name}"
         if position > len(errors):
@@ -203,8 +203,10 @@ def _check_modules(config: ClusterConfig) -> Iterator[Diagnostic]:
     for name in unloaded:
         detail = "declares tasks that no peer serves, because no listed module imports it"
         yield Diagnostic("warning", f"module {name}", detail, "import it from a listed module, or add it to `modules`")
-    if fork_obstacle and any(config.workers_of(peer.id).start_method == "fork" for peer in config.peers):
-        yield Diagnostic("warning", "forked workers", FORK_PROBLEM.format(fork_obstacle), FORK_ADVICE)
+    if any(config.workers_of(peer.id).start_method == "fork" for peer in config.peers):
+        for origin, obstacles in fork_obstacles.items():
+            cause = " and ".join(obstacles) + (f" (in {origin})" if origin else "")
+            yield Diagnostic("warning", "forked workers", FORK_PROBLEM.format(cause), FORK_ADVICE)
 
 
 def _check_plugins(config: ClusterConfig) -> list[Diagnostic]:

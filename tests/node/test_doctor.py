@@ -23,10 +23,12 @@ from quorate.node.admin import reachability
 from quorate.node.config import Address, ClusterConfig
 from quorate.node.config.model import FailuresConfig, PlacementConfig, RecoveryConfig
 from quorate.node.doctor import Diagnostic, FlushLatency, measure_flush_latency
+from quorate.node.handlers.import_probe import probe_imports
 from quorate.node.security import certs
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.settings import file_budget
 from quorate.node.system import plugins
+from quorate.node.system.fork_safety import FORK_PROBLEM, GEVENT_PATCHES
 from quorate.node.system.host import WorkersConfig
 from tests.node.security.certificates import cluster
 
@@ -195,18 +197,39 @@ def test_module_with_tasks_that_nothing_imports_is_a_warning(tmp_path: Path) -> 
     assert levels == {"module shopx.tasks": "ok", "module shopx.reports": "warning"}
 
 
-@pytest.mark.parametrize(("start_method", "levels"), [("fork", ["warning"]), ("spawn", [])])
-def test_import_that_prevents_forks_is_a_warning_with_its_cause(
-    tmp_path: Path, start_method: Any, levels: list[str]
-) -> None:
-    thread = "threading.Thread(target=threading.Event().wait, name='poller', daemon=True).start()"
-    (tmp_path / "polling.py").write_text(f"import quorate, threading\n{thread}\n@quorate.task\ndef charge(): ...\n")
-    config = structs.replace(plaintext_config(tmp_path), modules=("polling",))
+@pytest.mark.parametrize(("start_method", "warns"), [("fork", True), ("spawn", False)])
+def test_each_obstacle_to_forks_is_a_warning_with_its_module(tmp_path: Path, start_method: Any, warns: bool) -> None:
+    (tmp_path / "depot").mkdir()
+    sources = {
+        "depot/tasks": "import quorate, depot.status, depot.stock, polling\n@quorate.task\ndef charge(): ...",
+        "depot/status": "import http.server\nserver = http.server.HTTPServer(('127.0.0.1', {port}), None)",
+        "depot/stock": "import sqlite3\ndatabase = sqlite3.connect(__file__ + '.db')\nimport depot.units",
+        "depot/units": "import socket\nstatsd = socket.socket(type=socket.SOCK_DGRAM)",
+        "polling": "import os, threading\npipe = os.pipe()\nthreading.Timer(600, print).start()",
+    }
+    config = structs.replace(plaintext_config(tmp_path), modules=("depot.tasks",))
     config = structs.replace(config, workers=WorkersConfig(start_method=start_method))
     config = structs.replace(config, source=structs.replace(config.source, file=str(tmp_path / "cluster.yaml")))
-    findings = [each for each in doctor.check(config, "a") if each.subject == "forked workers"]
-    assert [each.level for each in findings] == levels
-    assert all("the thread 'poller'" in each.detail for each in findings)
+    with socket.create_server(("127.0.0.1", 0), reuse_port=True) as running_worker:
+        port = running_worker.getsockname()[1]
+        for name, source in sources.items():
+            (tmp_path / f"{name}.py").write_text(source.format(port=port))
+        findings = [each for each in doctor.check(config, "a") if each.subject == "forked workers"]
+    causes = [
+        "the thread 'Thread-1' and an open pipe (in polling, imported by depot.tasks)",
+        f"a connection to the SQLite database {tmp_path}/depot/stock.py.db (in depot.stock)",
+        f"a server on port {port} (in depot.status)",
+    ]
+    expected = [("warning", FORK_PROBLEM.format(cause)) for cause in causes]
+    assert [(each.level, each.detail) for each in findings] == (expected if warns else [])
+
+
+@pytest.mark.slow
+def test_patches_of_gevent_are_reported_with_their_module(tmp_path: Path) -> None:
+    (tmp_path / "green.py").write_text(
+        "import gevent.monkey, quorate\ngevent.monkey.patch_all()\n@quorate.task\ndef charge(): ..."
+    )
+    assert probe_imports(["green"], tmp_path).fork_obstacles == {"green": [GEVENT_PATCHES]}
 
 
 @pytest.mark.parametrize(("kind", "subject"), [("voters_missing", "voters"), ("no_suitable_peer", "queued tasks")])

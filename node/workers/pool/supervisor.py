@@ -361,8 +361,8 @@ class WorkerSupervisor:
 
     @property
     def _keeps_isolated_ready(self) -> bool:
-        """Whether an isolated worker stays ready, as in Celery's pool. A fork shares most of its memory."""
-        return self._has_isolated_tasks and self._fork_server is not None and not self._settings.stops_last_worker
+        """Whether an isolated worker stays ready, as in Celery's pool."""
+        return self._has_isolated_tasks and not self._settings.stops_last_worker
 
     def _must_scale_up(self) -> bool:
         """Return whether a peer that has scaled to zero needs a shared worker again.

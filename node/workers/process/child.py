@@ -34,7 +34,9 @@ from quorate.node.admission import decode, ready_made, tasks  # noqa: F401
 from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerRegistry
 from quorate.node.invocation.output import capture_log_records, capture_printed_lines, install_record_factory
 from quorate.node.system.fork_safety import ForkGuard
+from quorate.node.system.log_files import coordinate_log_rotation
 from quorate.node.system.logs import configure_worker_logging
+from quorate.node.system.server_ports import share_server_ports
 from quorate.node.system.tuning import start_heap_trimmer
 from quorate.node.workers.process.attempts import WorkerMode
 from quorate.node.workers.process.attribution import record_crashes
@@ -197,13 +199,15 @@ def main(socket_fd: int, memory_fd: int) -> None:
     guard = ForkGuard() if init.may_fork else None
     registry = HandlerRegistry()
     try:
-        registry.load_sources(init.sources, connection.report_step)
+        with share_server_ports():
+            registry.load_sources(init.sources, connection.report_step)
         manifest = registry.manifest()
     except (HandlerModuleError, ValueError) as error:
         connection.send(WorkerFailed(str(error)), batch=False)
         return
     connection.reopen()  # The application may have patched `socket` and `threading`, as gevent does.
     stop_signals.install()  # An imported library may have replaced the signal handlers.
+    coordinate_log_rotation()
     if guard is not None and (obstacle := guard.prepare()):
         connection.send(ForkUnsafe(obstacle), batch=False)
     elif guard is not None:
@@ -265,7 +269,8 @@ def _run_worker(
         runner = AttemptRunner(registry, init.settings, state, connection.send, mode, lambda: stop_signals.received)
         # Logging is configured before and after the start hooks, because the application may change it in one.
         configure_worker_logging(init.settings.logging)
-        runner.start()  # This runs the start hooks.
+        with share_server_ports():
+            runner.start()  # This runs the start hooks.
         # The runner must be able to tell the threads that handlers start from those that already exist.
         runner.startup_threads = frozenset(threading.enumerate())
         formatter = configure_worker_logging(init.settings.logging)

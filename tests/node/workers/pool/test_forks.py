@@ -2,6 +2,8 @@
 
 import os
 import signal
+import socket
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
@@ -98,9 +100,11 @@ async def test_setting_makes_each_worker_a_new_interpreter(serve: Serve, tmp_pat
     assert "fork_unsafe" not in [event["event"] for event in events]
 
 
-@pytest.mark.parametrize("uses_shared", [False, True])
-async def test_one_worker_of_each_kind_that_is_used_stays_after_a_quiet_period(serve: Serve, uses_shared: bool) -> None:
-    async with serve() as harness:
+@pytest.mark.parametrize(("uses_shared", "start_method"), [(False, "fork"), (True, "fork"), (True, "spawn")])
+async def test_one_worker_of_each_kind_that_is_used_stays_after_a_quiet_period(
+    serve: Serve, uses_shared: bool, start_method: str
+) -> None:
+    async with serve(start_method=start_method) as harness:
         (shared,) = harness.workers
         pid = await evaluate(harness, "os.getpid()")
         if uses_shared:
@@ -151,6 +155,17 @@ import numpy
 numpy.ones((500, 500)) @ numpy.ones((500, 500))
 select = lambda: int((numpy.ones((7, 7)) @ numpy.ones((7, 7)))[0, 0])
 """
+OUTPUT_COPY = """
+output = os.dup(2)
+select = lambda: os.write(output, b"copied\\n")
+"""
+ALLOCATOR_THREAD = """
+import ctypes
+libc, thread = ctypes.CDLL(None), ctypes.c_ulong()
+libc.pthread_create(ctypes.byref(thread), None, libc.pause, None)
+libc.pthread_setname_np(thread, b"jemalloc_bg_thd")
+select = lambda: 7
+"""
 
 
 @pytest.mark.parametrize(
@@ -161,11 +176,36 @@ select = lambda: int((numpy.ones((7, 7)) @ numpy.ones((7, 7)))[0, 0])
         pytest.param(SQLALCHEMY.format(url='"sqlite://"', pool="StaticPool"), id="SQLAlchemy in memory"),
         pytest.param(LOG_FILE, id="log file"),
         pytest.param(NUMPY, id="numpy"),
+        pytest.param(OUTPUT_COPY, id="copy of standard error"),
+        pytest.param(ALLOCATOR_THREAD, id="thread of pyarrow's allocator"),
     ],
 )
 async def test_ordinary_imports_allow_forks(serve: Serve, tmp_path: Path, setup: str) -> None:
     async with serve(setup) as harness:
         assert await evaluate(harness, "select()") == 7
+    assert len(read_pids(tmp_path / "imports")) == 1
+
+
+SYSLOG = """
+import logging.handlers
+log = logging.getLogger("shop")
+log.addHandler(logging.handlers.SysLogHandler({address}, socktype={kind}))
+"""
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
+async def test_syslog_handler_allows_forks(serve: Serve, tmp_path: Path, kind: socket.SocketKind) -> None:
+    with socket.socket(type=kind) as syslog:
+        syslog.bind(("127.0.0.1", 0))
+        syslog.settimeout(20)
+        if kind == socket.SOCK_STREAM:
+            syslog.listen()
+        async with serve(SYSLOG.format(address=syslog.getsockname(), kind=int(kind))) as harness:
+            await evaluate(harness, "log.warning('sent')")
+        if kind == socket.SOCK_STREAM:
+            syslog.accept()[0].close()  # This is the connection of the fork server.
+        with syslog.accept()[0] if kind == socket.SOCK_STREAM else syslog as receiver:
+            assert b"sent" in receiver.recv(100)
     assert len(read_pids(tmp_path / "imports")) == 1
 
 
@@ -211,9 +251,9 @@ gc.freeze()
 
 
 async def test_workers_share_no_random_state(serve: Serve) -> None:
-    draws = "[each.random() for each in (random, own, numpy.random, modern, legacy)]"
+    draws = "[each.random() for each in (random, own, numpy.random, modern, legacy, *modern.spawn(1))]"
     async with serve(GENERATORS, recycle_after_tasks=1) as harness:
-        assert len({*await evaluate(harness, draws), *await evaluate(harness, draws)}) == 10
+        assert len({*await evaluate(harness, draws), *await evaluate(harness, draws)}) == 12
 
 
 async def test_each_worker_reads_an_open_file_from_where_the_import_left_it(serve: Serve, tmp_path: Path) -> None:
@@ -222,6 +262,72 @@ async def test_each_worker_reads_an_open_file_from_where_the_import_left_it(serv
         "table = open(HERE / 'table', 'rb', buffering=0); table.read(1)", recycle_after_tasks=1
     ) as harness:
         assert [await evaluate(harness, "table.read(1).decode()") for _ in range(2)] == ["b", "b"]
+
+
+WRITTEN_FILES = """
+import fcntl, logging.handlers
+report = open(HERE / "report", "w")
+report.write("header ")
+log = logging.getLogger("shop")
+log.addHandler(logging.handlers.MemoryHandler(100, target=logging.FileHandler(HERE / "log")))
+log.warning("imported")
+"""
+
+
+async def test_each_text_reaches_an_inherited_file_once(serve: Serve, tmp_path: Path) -> None:
+    async with serve(WRITTEN_FILES, recycle_after_tasks=1) as harness:
+        (tmp_path / "log").rename(tmp_path / "log.1")
+        for text in ("a", "b"):
+            pid = await evaluate(harness, f"report.write('{text}') and log.warning('{text}') or os.getpid()")
+            await harness.wait_until(lambda: not is_alive(pid), "the worker has exited")  # noqa: B023 - awaited at once
+    texts = [(tmp_path / name).read_text() for name in ("report", "log.1", "log")]
+    assert texts == ["header ab", "imported\n", "a\nb\n"]
+
+
+async def test_lock_on_an_inherited_file_excludes_other_workers(serve: Serve, tmp_path: Path) -> None:
+    lock = "fcntl.flock(report, fcntl.LOCK_EX | fcntl.LOCK_NB)"
+    async with serve(WRITTEN_FILES) as harness:
+        harness.start("f.evaluate", {"expression": f"{lock} or record('locked') or os.system('sleep 600')"})
+        await harness.wait_until((tmp_path / "locked").exists, "the first worker has the lock")
+        assert "BlockingIOError" in str(await harness.run("f.evaluate", {"expression": lock}))
+
+
+DAILY_LOG = """
+import logging.handlers
+log = logging.getLogger("shop")
+log.addHandler(logging.handlers.TimedRotatingFileHandler(HERE / "shop.log", when="midnight", backupCount=30))
+"""
+
+
+async def test_later_worker_keeps_the_log_of_the_previous_day(serve: Serve, tmp_path: Path) -> None:
+    (tmp_path / "shop.log").write_text("yesterday\n")
+    os.utime(tmp_path / "shop.log", (time.time() - 90_000,) * 2)
+    async with serve(DAILY_LOG, recycle_after_tasks=1) as harness:
+        for text in ("first", "second"):
+            await evaluate(harness, f"log.warning('{text}')")
+    current, archive, *tomorrow = sorted(tmp_path.glob("shop.log*"))  # noqa: ASYNC240
+    assert archive.read_text() == "yesterday\n"
+    assert "".join(path.read_text() for path in (*tomorrow, current)) == "first\nsecond\n"
+
+
+METRICS = """
+import prometheus_client, urllib.request
+listen = lambda: prometheus_client.start_http_server({port}, "127.0.0.1")
+scrape = lambda: urllib.request.build_opener(urllib.request.ProxyHandler({{}})).open("http://127.0.0.1:{port}").status
+"""
+
+
+@pytest.mark.parametrize("setup", ["listen()", "quorate.on_worker_start(listen)"])
+async def test_all_workers_share_a_port_that_they_open_at_startup(
+    serve: Serve, capfd: pytest.CaptureFixture[str], setup: str
+) -> None:
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        reservation.bind(("127.0.0.1", 0))
+        async with serve(METRICS.format(port=reservation.getsockname()[1]) + setup) as harness:
+            assert await evaluate(harness, "scrape()") == 200
+            assert "Address already in use" in str(await harness.run("f.evaluate", {"expression": "listen()"}))
+    assert "multiprocess mode" in capfd.readouterr().err
 
 
 EXIT_HANDLERS = """
