@@ -4,6 +4,8 @@ name: quorate
 x-container: &container
   image: quorate:0.1.0
   pull_policy: never
+  entrypoint: [quorate]
+  user: "10001:10001"
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]

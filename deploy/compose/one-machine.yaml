@@ -2,7 +2,7 @@
 name: shop
 
 x-container: &container
-  # Your image, derived from that of Quorate as deploy/README.md shows.
+  # Your application's image, to which you have added Quorate as deploy/README.md shows.
   image: shop:latest
   init: true
   restart: unless-stopped
@@ -14,6 +14,8 @@ x-container: &container
 services:
   peer:
     <<: *container
+    entrypoint: [quorate]
+    user: "10001:10001"
     command:
       - peer
       - --module=shop.tasks

@@ -99,6 +99,7 @@ spec:
       containers:
         - name: peer
           image: quorate:0.1.0
+          command: [quorate]
           args: [peer, /etc/quorate/cluster.yaml, $(POD_NAME), --log-format, json]
           env:
             - name: POD_NAME

@@ -1,6 +1,5 @@
 """Run the commands of the Compose file and the Kubernetes manifests in namespaces that imitate their containers."""
 
-import json
 import os
 import re
 import shlex
@@ -18,7 +17,6 @@ from tests.deploy.hosts import DEPLOY, Host, Network, confine
 
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text("utf-8")
 (IMAGE_USER,) = re.findall(r"^USER (.*)", DOCKERFILE, re.MULTILINE)
-(ENTRYPOINT,) = map(json.loads, re.findall(r"^ENTRYPOINT (.*)", DOCKERFILE, re.MULTILINE))
 IMAGE_DIRECTORIES = {path: mode for mode, path in re.findall(r"install -d .* -m (\d+) (\S+)", DOCKERFILE)}
 SERVICES = yaml.safe_load((DEPLOY / "compose" / "compose.yaml").read_text("utf-8"))["services"]
 OBJECTS = list(yaml.safe_load_all((DEPLOY / "kubernetes" / "manifests.yaml").read_text("utf-8")))
@@ -38,6 +36,11 @@ def test_stateful_set_can_bootstrap_with_its_cluster_file() -> None:
     assert spec["podManagementPolicy"] == "Parallel"
     assert services[spec["serviceName"]]["publishNotReadyAddresses"]
     assert POD["terminationGracePeriodSeconds"] > config.timeouts.shutdown_s + 5
+
+
+def test_recipe_for_the_image_of_an_application_creates_the_directories_of_quorates_image() -> None:
+    commands = re.compile(r"install -d .* -m \d+ \S+")
+    assert commands.findall((DEPLOY / "README.md").read_text("utf-8")) == commands.findall(DOCKERFILE) != []
 
 
 def test_default_shutdown_requeues_tasks_before_docker_kills_the_peer() -> None:
@@ -68,7 +71,7 @@ def compose_script(service: dict[str, Any], volumes: Path, command: list[str]) -
                 os.chown(path, *map(int, IMAGE_USER.split(":")))
         mounts.append((path, target, access[0] if access else "rw"))
     variables = [f"{key}={value}" for key, value in service.get("environment", {}).items()]
-    return confine(["env", *variables, *command], service.get("user", IMAGE_USER), mounts)
+    return confine(["env", *variables, *command], service["user"], mounts)
 
 
 @pytest.mark.slow
@@ -84,7 +87,7 @@ def test_compose_services_form_a_cluster(network: Network, tmp_path: Path) -> No
         host.run(
             compose_script(SERVICES[name], volumes, ["true"])
         )  # Create the mount points before two commands race to do so.
-        host.start(compose_script(SERVICES[name], volumes, [*ENTRYPOINT, *SERVICES[name]["command"]]))
+        host.start(compose_script(SERVICES[name], volumes, SERVICES[name]["entrypoint"] + SERVICES[name]["command"]))
     for name, host in hosts.items():
         with_proxy = ["env", "https_proxy=http://127.0.0.1:9", "no_proxy="]
         health_check = [*with_proxy, *SERVICES[name]["healthcheck"]["test"][1:]]
@@ -93,7 +96,8 @@ def test_compose_services_form_a_cluster(network: Network, tmp_path: Path) -> No
         assert "config_warning" not in host.log()
 
     def admin(arguments: str) -> str:
-        return workstation.run(compose_script(SERVICES["admin"], volumes, [*ENTRYPOINT, *arguments.split()]))
+        command = SERVICES["admin"]["entrypoint"] + arguments.split()
+        return workstation.run(compose_script(SERVICES["admin"], volumes, command))
 
     assert "world" in admin("submit builtin.echo hello=world --wait")
     token = admin("tokens create /etc/quorate/cluster.yaml operator").strip()
@@ -128,7 +132,7 @@ def start_pod(host: Host, name: str, config: Path) -> None:
     os.chown(data, 0, context["fsGroup"])
     data.chmod(0o2775)
     targets = {mount["name"]: mount["mountPath"] for mount in CONTAINER["volumeMounts"]}
-    command = [*ENTRYPOINT, *(argument.replace("$(POD_NAME)", name) for argument in CONTAINER["args"])]
+    command = [*CONTAINER["command"], *(argument.replace("$(POD_NAME)", name) for argument in CONTAINER["args"])]
     mounts = [(config, targets["config"], "ro"), (data, targets["data"], "rw")]
     script = confine(command, f"{context['runAsUser']}:{context['runAsGroup']}", mounts)
     # The peer is process 1 of its container. Changing the user would clear the signal that `--kill-child` sets.

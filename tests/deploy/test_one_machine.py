@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from tests.deploy.hosts import DEPLOY, Host, Network, confine
-from tests.deploy.test_containers import ENTRYPOINT, compose_script
+from tests.deploy.test_containers import compose_script
 from tests.deploy.test_guide import read_service
 from tests.live.processes import ROOT
 
@@ -71,7 +71,7 @@ def test_containers_share_the_socket_and_the_port_requires_a_token(host: Host, t
         return compose_script(SERVICES[name], tmp_path / "volumes", command)
 
     host.run(script("peer", ["true"]))  # Create the mount points before two commands race to do so.
-    host.start(script("peer", [*ENTRYPOINT, *SERVICES["peer"]["command"]]))
+    host.start(script("peer", SERVICES["peer"]["entrypoint"] + SERVICES["peer"]["command"]))
     host.wait_for(f"grep -q ' serving ' {host.directory}/service.log")
     host.run(script("peer", SERVICES["peer"]["healthcheck"]["test"][1:]))
     assert host.run(script("web", SERVICES["web"]["entrypoint"])) == "True\n"
