@@ -22,9 +22,9 @@ def ensure_sigterm_exits() -> None:
 
 
 def list_stop_signals() -> list[signal.Signals]:
-    """Return the signals that begin a graceful shutdown. SIGHUP is not among them under `nohup`."""
+    """Return the signals that begin a graceful shutdown. SIGHUP is not among them under `nohup` or on Windows."""
     # A shell starts background commands with SIGINT ignored, which is not a request to keep running.
-    is_hangup_ignored = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    is_hangup_ignored = not hasattr(signal, "SIGHUP") or signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
     return [signal.SIGINT, signal.SIGTERM, *([] if is_hangup_ignored else [signal.SIGHUP])]
 
 
