@@ -15,7 +15,7 @@ import contextlib
 import subprocess
 import sys
 from functools import partial
-from importlib.metadata import PackageNotFoundError, version
+from importlib.metadata import distributions
 from pathlib import Path
 
 import structlog
@@ -59,7 +59,8 @@ class InstallationCheck:
         self.problem = ""
         """The reason why a required self-test has no result yet. The peer must start no attempt until it has."""
         self._path = directory / FILE_NAME
-        self._current = _describe_installation()
+        self._libraries = _list_libraries(sys.path)
+        self._current = _describe_installation(self._libraries)
         self._previous = ""
         self._unreleased: set[TaskId] | None = None
         self._proposals = 0
@@ -92,6 +93,15 @@ class InstallationCheck:
             )
         self.problem = ""
         self.is_changed = True
+
+    def find_library_change(self, import_path: list[str]) -> str:
+        """Describe how the conversion libraries on an import path differ from those at the start, or return ""."""
+        found = _list_libraries(import_path)
+        for library in LIBRARIES:
+            before = self._libraries.get(library, "none")
+            if (after := found.get(library, "none")) != before:
+                return f"the version of {library} has changed from {before} to {after}"
+        return ""
 
     def require_self_test(self) -> None:
         """Note that a new peer has met another build, so that it needs the self-test, also after a restart."""
@@ -138,11 +148,14 @@ class InstallationCheck:
             write_file(self._path, f"{self._current}\n".encode())
 
 
-def _describe_installation() -> str:
-    parts = [f"Python {sys.version.split()[0]}"]
-    for library in LIBRARIES:
-        with contextlib.suppress(PackageNotFoundError):
-            parts.append(f"{library} {version(library)}")
+def _list_libraries(import_path: list[str]) -> dict[str, str]:
+    """Return the version of each of the `LIBRARIES` that is installed."""
+    found = {library: next(iter(distributions(name=library, path=import_path)), None) for library in LIBRARIES}
+    return {library: installed.version for library, installed in found.items() if installed is not None}
+
+
+def _describe_installation(libraries: dict[str, str]) -> str:
+    parts = [f"Python {sys.version.split()[0]}", *(f"{library} {version}" for library, version in libraries.items())]
     return f"Quorate {BUILD} ({', '.join(parts)})"
 
 

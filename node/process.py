@@ -2,14 +2,17 @@
 
 Invariants:
 - A startup failure produces a readable error and leaves the data unchanged.
-- SIGTERM, SIGINT and SIGHUP cause a graceful shutdown, even during startup. A further SIGINT terminates the process
-  immediately, and so does any of these signals before the peer has opened or started anything.
+- SIGTERM and SIGINT cause a graceful shutdown, even during startup. A further SIGINT terminates the process
+  immediately, and so does either signal before the peer has opened or started anything.
+- SIGHUP reloads the application. During startup, the reload waits until the peer has started.
+- systemd is told that the peer is ready when it listens. That needs no quorum, which the first peer cannot have.
 """
 
 import asyncio
 import signal
 from asyncio import FIRST_COMPLETED
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
@@ -29,12 +32,15 @@ from quorate.node.disk.directory import DirectoryInUseError
 from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
 from quorate.node.installation import SelfTestError
+from quorate.node.reloader import Reloader
 from quorate.node.server import Node
 from quorate.node.settings import file_budget
+from quorate.node.system import reload_socket
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.plugins import PluginError
 from quorate.node.system.tuning import collect_replaced_state, start_heap_trimmer, tune_gc
-from quorate.termination import SIGNAL_EXIT_BASE, ensure_sigterm_exits, list_stop_signals
+from quorate.platforms.systemd import ServiceNotifier
+from quorate.termination import ensure_sigterm_exits
 
 EXIT_FATAL = 70
 """Exit code (EX_SOFTWARE) after a fatal error. The first error in the log is the cause."""
@@ -106,26 +112,44 @@ def run(
 
 
 async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *, require_worker: bool) -> int:
+    notifier = ServiceNotifier()
+    hangup = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, hangup.set)
     stop_requested = asyncio.ensure_future(_wait_for_stop_signal())
     await asyncio.sleep(0)  # Let that task install the signal handlers.
     node = create_node()
     node.on_state_replaced = collect_replaced_state
+    reloader = node.enable_reloads()
     starting = asyncio.ensure_future(node.start(on_loaded, require_worker=require_worker))
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():
         await asyncio.wait([starting])
-        return stop_requested.result()
+        return 0
     await starting
     start_heap_trimmer()
     failed = asyncio.ensure_future(node.wait_for_failure())
-    await asyncio.wait([failed, stop_requested], return_when=FIRST_COMPLETED)
+    with ExitStack() as reload_requests:
+        reload_requests.callback(asyncio.ensure_future(_reload_on_hangup(hangup, reloader)).cancel)
+        try:
+            if reload_socket.is_supported():
+                reload_requests.callback((await reload_socket.serve_reloads(reloader.request)).close)
+        except OSError as error:
+            log.warning("reload_socket_failed", error=str(error), hint="`quorate cluster reload --pid` will not work")
+        notifier.send("READY=1")
+        await asyncio.wait([failed, stop_requested], return_when=FIRST_COMPLETED)
     stop_requested.cancel()
+    notifier.send("STOPPING=1")
     await node.stop()
-    return EXIT_FATAL if failed.done() else stop_requested.result()
+    return EXIT_FATAL if failed.done() else 0
 
 
-async def _wait_for_stop_signal() -> int:
-    """Wait for the first signal to stop, and return the exit code that it calls for."""
+async def _reload_on_hangup(hangup: asyncio.Event, reloader: Reloader) -> None:
+    while await hangup.wait():
+        hangup.clear()
+        reloader.request()
+
+
+async def _wait_for_stop_signal() -> None:
     loop = asyncio.get_running_loop()
     first: asyncio.Future[signal.Signals] = loop.create_future()
 
@@ -133,13 +157,11 @@ async def _wait_for_stop_signal() -> int:
         if not first.done():
             first.set_result(number)
 
-    for number in list_stop_signals():
+    for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, on_signal, number)
     received = await first
     loop.remove_signal_handler(signal.SIGINT)
     log.info("stopping", signal=received.name, hint="press Ctrl-C to exit immediately; acknowledged writes are safe")
-    # The sender of SIGHUP often means a reload, and many process managers restart only a process that has failed.
-    return SIGNAL_EXIT_BASE + received if received == signal.SIGHUP else 0
 
 
 def _raise_open_file_limit(config: ClusterConfig, peer_id: str) -> None:

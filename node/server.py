@@ -59,6 +59,7 @@ from quorate.node.http import HttpServer, create_server
 from quorate.node.http.cluster.problems import MAX_LISTED_TASKS
 from quorate.node.http.settings import HostStatus
 from quorate.node.installation import SELF_TEST_RETRY_S, InstallationCheck, SelfTestError
+from quorate.node.reloader import Reloader
 from quorate.node.settings import (
     http_settings,
     load_plugins,
@@ -73,7 +74,7 @@ from quorate.node.system import plugins
 from quorate.node.system.clock import BootClock, SecureEntropy
 from quorate.node.system.host import MIB, detect_resources, measure_usage
 from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
-from quorate.node.system.import_path import pin_import_entry
+from quorate.node.system.import_path import CodeLocator, pin_import_entry
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
@@ -163,6 +164,7 @@ class Node:
         """The declarations of this peer's handlers. The HTTP server shares this dictionary."""
         self._bootstrap = bootstrap
         self._installation = InstallationCheck(self.me.data)
+        self._reloader: Reloader | None = None
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
         self._durable = asyncio.Event()
@@ -178,6 +180,12 @@ class Node:
         self._snapshots_installed = 0
         self.on_state_replaced: Callable[[], None] = lambda: None
         """Called soon after a snapshot from the leader has replaced the state machine."""
+
+    def enable_reloads(self) -> Reloader:
+        """Allow reloads, before `start`. An embedded peer does not, because its own process has the application."""
+        locator = CodeLocator(_find_module_directory(self.config))
+        self._reloader = Reloader(self.pool, locator, self._installation, lambda: self.peer.proctor.is_advertised)
+        return self._reloader
 
     async def start(self, on_loaded: Callable[[], None] = lambda: None, *, require_worker: bool = False) -> None:
         """Recover from disk and start serving. On failure, stop all started components and re-raise.
@@ -359,6 +367,7 @@ class Node:
             count_ended=lambda query: self._loop.run_in_executor(threads, self.history.count_ended, query),
             failures=lambda query: self._loop.run_in_executor(threads, self.history.summarize_failures, query),
             host_status=self._host_status,
+            reload=None if self._reloader is None else self._reloader.request,
         )
 
     def _host_status(self) -> HostStatus:
@@ -627,6 +636,8 @@ class Node:
             await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))
         for worker in local_workers:
             self._surviving_handlers.lock_until_stopped(worker.list_tasks_in_threads)
+        if self._reloader is not None:
+            await self._reloader.wait_until_idle()
         await self._services.aclose()
         if not self.peer.raft.is_disk_hung:  # Closing would wait for the writes. The directory stays locked until exit.
             await self._save_progress()
@@ -659,6 +670,10 @@ def contains_data(directory: Path) -> bool:
     return any(os.path.exists(directory / name) for name in (IDENTITY_FILE, HISTORY_FILE))
 
 
+def _find_module_directory(config: ClusterConfig) -> Path:
+    return Path(config.source.file).absolute().parent
+
+
 def _create_pool(
     config: ClusterConfig,
     settings: WorkerSettings,
@@ -668,7 +683,7 @@ def _create_pool(
     in_process: bool,
 ) -> WorkerPool:
     """Create a pool for the cluster file's modules and the handlers and hooks that an application passed."""
-    directory = pin_import_entry(str(Path(config.source.file).absolute().parent))
+    directory = pin_import_entry(str(_find_module_directory(config)))
     if config.modules and directory not in sys.path:
         sys.path.insert(0, directory)  # Modules next to the cluster file take precedence.
     sources = HandlerSources(config.modules, (), config.http_allow, config.builtin_shell)

@@ -70,6 +70,11 @@ class Proctor:
     def trusted(self, now: float) -> bool:
         return now < self._trusted_until
 
+    @property
+    def is_advertised(self) -> bool:
+        """Whether the peer's session has the latest descriptor."""
+        return self._open
+
     def describe(self, info: PeerDescriptor) -> None:
         """Set the address, handlers and capacity that this peer advertises. A change is proposed immediately."""
         if info == self.info:

@@ -5,7 +5,6 @@ The checks neither lock nor write, so they are safe while the peer is running.
 
 import os
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
@@ -17,10 +16,10 @@ from quorate.node.config import tokens_file
 from quorate.node.config.model import ClusterConfig
 from quorate.node.config.source import ConfigError, ConfigProblem, Finding
 from quorate.node.system.data_directory import DirectoryReader
+from quorate.node.system.import_path import find_release_links, restore_links
 
 EXPIRY_WARNING_DAYS = 30
 """Warn when a certificate expires in fewer days than this."""
-RELEASE_LINK = "current"
 
 
 def check_files(config: ClusterConfig, peer_id: str) -> tuple[list[ConfigProblem], list[ConfigProblem]]:
@@ -112,21 +111,11 @@ def _check_switched_links(config: ClusterConfig, peer_id: str) -> Iterator[Findi
 
 def _find_links(path: Path) -> list[tuple[Path, Path]]:
     """Return the links through which a directory is reached, each with the rest of the path."""
-    spelled = _restore_links(path)
+    spelled = restore_links(path)
     links = {link: spelled.relative_to(link) for link in spelled.parents if os.path.islink(link)}
-    # A working directory that was set without a shell shows no links, so look for the one that deployment tools create.
-    for link in (parent / RELEASE_LINK for parent in path.parents):
-        if os.path.islink(link) and (release := Path(os.path.realpath(link))) in path.parents:
-            links.setdefault(link, path.relative_to(release))
+    for link, rest in find_release_links(path.parent).items():
+        links.setdefault(link, rest / path.name)
     return list(links.items())
-
-
-def _restore_links(path: Path) -> Path:
-    """Spell a path in the working directory as the shell does, because the system resolves that directory's links."""
-    with suppress(OSError, KeyError, ValueError):
-        if os.path.samefile(entered := os.environ["PWD"], os.curdir):
-            return Path(entered) / path.relative_to(Path.cwd())
-    return path
 
 
 def _list_directory(directory: Path) -> list[Path]:

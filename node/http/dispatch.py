@@ -23,7 +23,7 @@ from quorate.node.http.tasks.remote import forward_or_store
 
 PEER_OPERATIONS: Final = frozenset(
     {"channel", "metrics", "openapi", "outbox", "outbox_delete", "outbox_entry", "peers"}
-    | {"revocation_exchange", "shard_ownership", "shards"}
+    | {"peer_reload", "revocation_exchange", "shard_ownership", "shards"}
 )
 """The operations that concern the contacted peer. They are never forwarded."""
 ALL_SHARD_PATHS: Final = ("/v1/cluster/revocations",)

@@ -68,6 +68,7 @@ from quorate.node.http.settings import (
     HostStatus,
     HttpSettings,
     IdentifyCertificate,
+    Reload,
     SummarizeFailures,
     Wake,
 )
@@ -110,6 +111,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
     count_ended: CountEnded | None = None,
     failures: SummarizeFailures | None = None,
     host_status: Callable[[], HostStatus] = HostStatus,
+    reload: Reload | None = None,
 ) -> "HttpServer":
     """Create the HTTP server of a peer. This requires a running event loop.
 
@@ -125,6 +127,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         count_ended: Counts finished tasks. By default they are listed through `history`, which suits a small one.
         failures: Groups recently failed tasks. By default they are listed through `history`, which suits a small one.
         host_status: Reports on the peer's workers and certificates.
+        reload: Reloads the application. Without it, the server rejects such requests.
     """
     loop = asyncio.get_running_loop()
     admission = AdmissionControl(settings.limits, loop, peer.now)
@@ -157,6 +160,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         timeline=ClusterTimeline(),
         shards=shards,
         telemetry=telemetry,
+        reload=reload,
     )
     return HttpServer(service, Authenticator(settings, identify_certificate, peer, shards), loop)
 

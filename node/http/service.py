@@ -24,7 +24,7 @@ from quorate.node.http.request import HttpRequest
 from quorate.node.http.response import ResponseBuilder
 from quorate.node.http.retry_advice import advise_retry
 from quorate.node.http.serialization import OMITTED
-from quorate.node.http.settings import CountEnded, HistoryList, HttpSettings, SummarizeFailures
+from quorate.node.http.settings import CountEnded, HistoryList, HttpSettings, Reload, SummarizeFailures
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
@@ -63,6 +63,8 @@ class HttpService:
     shards: Sharding
     telemetry: TelemetryExchange | None = None
     """Fetches task logs and progress. A simulated peer has none."""
+    reload: Reload | None = None
+    """Only a standalone peer can reload its application."""
     shard_probes: dict[str, asyncio.Task[ShardStatusInfo]] = field(default_factory=dict)
     """The latest request for the status of each other shard."""
     starting_peers: dict[str, tuple[int, float]] = field(default_factory=dict)

@@ -122,6 +122,10 @@ SummarizeFailures = Callable[[FailureQuery], Awaitable[FailureSummary]]
 """A function that groups the recently failed tasks in the history."""
 
 
+Reload = Callable[[float], Awaitable[str]]
+"""A function that reloads the application within a timeout in seconds. It returns the problem, or "" if it succeeds."""
+
+
 class HostStatus(NamedTuple):
     """What the process knows about its workers, certificates and files."""
 

@@ -28,6 +28,7 @@ import msgspec
 
 from quorate.platforms import register_at_fork
 from quorate.platforms.streams import BUFFER_BYTES, EXIT_STALL_S, relay_standard_streams
+from quorate.platforms.systemd import add_priority
 
 if TYPE_CHECKING:
     from structlog.stdlib import BoundLogger
@@ -51,6 +52,8 @@ class LogSettings(msgspec.Struct, frozen=True):
 
     format: LogFormat = "text"
     level: LogLevel = "info"
+    has_priorities: bool = False
+    """Whether the peer's standard error is the systemd journal, which needs the priority of each line."""
 
 
 DEFAULT_LOGGING = LogSettings()
@@ -79,12 +82,14 @@ class _SafeStderr:
 class LineFormatter(logging.Formatter):
     """Formats a standard log record like the peer's own events."""
 
-    def __init__(self, log_format: LogFormat) -> None:
+    def __init__(self, log_format: LogFormat, *, has_priorities: bool = False) -> None:
         super().__init__()
         self._log_format = log_format
+        self._has_priorities = has_priorities
 
     def format(self, record: logging.LogRecord) -> str:
-        return _get_formatter(self._log_format).format(record)
+        text = _get_formatter(self._log_format).format(record)
+        return add_priority(text, record.levelname.lower()) if self._has_priorities else text
 
 
 @functools.cache
@@ -146,17 +151,17 @@ def configure_worker_logging(settings: LogSettings) -> logging.Formatter:
     if "structlog" in sys.modules:
         get_structured_logger("quorate.handler")
     root = logging.getLogger()
-    formatter = LineFormatter(settings.format)
     if not root.handlers:
         root.addHandler(_handler(settings))
         if root.level == logging.WARNING:
             root.setLevel(_level(settings))
     for handler in root.handlers:
         if handler.formatter is not None and handler.formatter._fmt == logging.BASIC_FORMAT:
-            handler.setFormatter(formatter)
+            has_priorities = settings.has_priorities and _is_console(handler)
+            handler.setFormatter(LineFormatter(settings.format, has_priorities=has_priorities))
     # By default, `dictConfig` disables the loggers that already exist, which would hide failed attempts.
     logging.getLogger("quorate.worker").disabled = False
-    return formatter
+    return LineFormatter(settings.format)
 
 
 def get_structured_logger(name: str) -> "BoundLogger":
@@ -264,7 +269,7 @@ def _level(settings: LogSettings) -> int:
 
 def _handler(settings: LogSettings) -> logging.Handler:
     handler = logging.StreamHandler(_SafeStderr())
-    handler.setFormatter(LineFormatter(settings.format))
+    handler.setFormatter(LineFormatter(settings.format, has_priorities=settings.has_priorities))
     handler.addFilter(_is_missing_from_console)
     return handler
 
@@ -294,8 +299,15 @@ def _is_console(handler: logging.Handler) -> bool:
 def _configure_structlog(settings: LogSettings) -> None:
     import structlog
 
+    *formatters, render = _renderers(settings.format)
+
+    def render_with_priority(logger: object, method: str, event: "EventDict") -> str:
+        level = event["level"]  # Rendering removes it.
+        return add_priority(str(render(logger, method, event)), level)
+
+    renderer = render_with_priority if settings.has_priorities else render
     structlog.configure(
-        processors=[*_shared_processors(), _notify_listeners, *_renderers(settings.format)],
+        processors=[*_shared_processors(), _notify_listeners, *formatters, renderer],
         wrapper_class=structlog.make_filtering_bound_logger(_level(settings)),
         logger_factory=structlog.WriteLoggerFactory(cast("TextIO", _SafeStderr())),
     )

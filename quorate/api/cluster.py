@@ -31,6 +31,8 @@ PORT = "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0
 ADDRESS = f"^((\\[[0-9a-fA-F:.]+\\]|[A-Za-z0-9._-]+):{PORT})?{PATTERN_END}"
 DRAIN_S = 60.0
 ERASURE_WAIT_S = 600.0
+RELOAD_S = 60.0
+RELOAD_LIMIT_S = 1_200
 
 
 class MemberRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -68,6 +70,16 @@ class DrainRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=Tru
 
     grace_period: Annotated[float, Meta(ge=0, le=86400, description="seconds from 0 to 86,400")] = DRAIN_S
     reason: Reason = ""
+
+
+class ReloadRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """Options for reloading the application.
+
+    Attributes:
+        timeout: Seconds in which the new code must have been imported, and must have run its start hooks.
+    """
+
+    timeout: Annotated[float, Meta(ge=1, le=RELOAD_LIMIT_S, description="seconds from 1 to 1,200")] = RELOAD_S
 
 
 class FeatureLevelRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -308,6 +320,18 @@ class DrainInfo(msgspec.Struct):
     running: int
 
 
+class ReloadInfo(msgspec.Struct):
+    """A completed reload. The peer starts all further attempts with the new code.
+
+    Attributes:
+        id: Peer ID.
+        duration: Seconds that the reload has taken.
+    """
+
+    id: str
+    duration: float
+
+
 class FeatureLevelInfo(msgspec.Struct):
     """The cluster's feature level, a version number that determines which features the peers may use.
 
@@ -417,6 +441,14 @@ DRAIN: Final = PEER.action(
     "admin",
     DrainRequest,
     DrainInfo,
+    retry=IDEMPOTENT,
+)
+RELOAD: Final = PEER.action(
+    "reload",
+    "Load new application code, and wait until it serves; send this request to the peer that it names",
+    "admin",
+    ReloadRequest,
+    ReloadInfo,
     retry=IDEMPOTENT,
 )
 BACKUP_WAIT_S: Final = 300.0

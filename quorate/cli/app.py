@@ -14,6 +14,7 @@ from quorate.cli.common.help import LazyGroup
 from quorate.cli.common.options import with_options
 from quorate.cli.common.output import warn
 from quorate.platforms.streams import open_closed_streams
+from quorate.platforms.systemd import add_priority, writes_to_journal
 from quorate.termination import ensure_sigterm_exits
 
 SECTIONS = {
@@ -87,7 +88,6 @@ def _report_error(error: BaseException, *, debug: bool) -> int:
         import traceback
 
         traceback.print_exception(error)
-    warn(f"Error: {report.message}")
-    if report.hint:
-        warn(report.hint)
+    text = "\n".join(filter(None, [f"Error: {report.message}", report.hint]))
+    warn(add_priority(text, "error") if writes_to_journal() else text)
     return report.code

@@ -124,6 +124,7 @@ class Operations(BlockingWrapper[AsyncOperations]):
     erase = blocking(AsyncOperations.erase)
     erasure = blocking(AsyncOperations.erasure)
     drain = blocking(AsyncOperations.drain)
+    reload = blocking(AsyncOperations.reload)
     backup = blocking(AsyncOperations.backup)
     create_join_token = blocking(AsyncOperations.create_join_token)
     join_tokens = blocking(AsyncOperations.join_tokens)

@@ -36,12 +36,13 @@ UNSUPPORTED: Final[Mapping[str, Endpoint[Any]]] = {
     "operations.add_member": cluster_api.ADD_MEMBER,
     "operations.remove_member": cluster_api.REMOVE_MEMBER,
     "operations.create_join_token": credentials_api.CREATE_JOIN_TOKEN,
+    "operations.reload": cluster_api.RELOAD,
 }
-"""The client operations that a simulated cluster rejects, because its set of peers is fixed."""
+"""The client operations that a simulated cluster rejects, because its peers and their code are fixed."""
 
 
 class UnsupportedOperationError(QuorateError, NotImplementedError):
-    """A client operation would change the set of peers, which is fixed in a simulated cluster."""
+    """A client operation would change the set of peers or their code, which are fixed in a simulated cluster."""
 
 
 class ClientLoop(ProcessLoop):

@@ -38,6 +38,9 @@ def test_django_override_changes_only_the_environment_and_the_module() -> None:
     assert override == command.replace("/opt/quorate", "/srv/shop/.venv").replace(
         "shop.tasks", "quorate.contrib.django"
     )
+    (override,) = re.findall(r"^ExecReload=(.+)", PAGE, re.MULTILINE)
+    command = read_service(DEPLOY / "systemd" / "quorate.service")["ExecReload"]
+    assert override == command.replace("/opt/quorate", "/srv/shop/.venv")
 
 
 @pytest.mark.slow
@@ -61,6 +64,9 @@ def test_unit_serves_the_web_user_and_no_other(host: Host) -> None:
     assert host.run(f"cd /; {variable} runuser -u www-data -- python3 -m shop.web") == "True\n"
     assert "Permission denied" in host.call(f"cd /; {variable} runuser -u nobody -- quorate status").stderr
     assert "Permission denied" in host.call("runuser -u www-data -- ls /var/lib/quorate").stderr
+    reload = service["ExecReload"].replace("$MAINPID", str(process.pid))
+    assert "only root and the peer's own user" in host.call(f"cd /; runuser -u www-data -- {reload}").stderr
+    host.run(f"cd /; runuser -u {service['User']} -- {reload}")
     process.terminate()
     assert process.wait(float(service["TimeoutStopSec"])) == 0
 

@@ -368,6 +368,8 @@ async def test_workers_stay_on_their_release_when_its_link_is_switched(
     async with quorate.Peer(current / "cluster.yaml", "a", processes=True), quorate.AsyncClient() as client:
         current.unlink()
         current.symlink_to("release-2")
+        with pytest.raises(quorate.ConflictError, match="restart that application"):
+            await client.operations.reload("a")
         assert await (await client.submit("release.numbers")).result(60) == [1, 1, 1]
         assert str(current) not in sys.path  # The application's own imports must not follow the link either.
 

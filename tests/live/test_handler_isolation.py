@@ -123,10 +123,8 @@ def test_killed_peer_restarts_and_the_forked_child_of_a_handler_is_gone(start: S
     cluster.wait_until_ready()
 
 
-@pytest.mark.parametrize(("signum", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, 0), (signal.SIGHUP, 129)])
-def test_signal_to_every_process_finishes_or_requeues_tasks(
-    start: Start, tmp_path: Path, signum: int, code: int
-) -> None:
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
+def test_signal_to_every_process_finishes_or_requeues_tasks(start: Start, tmp_path: Path, signum: int) -> None:
     cluster, client = start(more=MODULES + "timeouts: {shutdown_s: 6}\n")
     paths = [tmp_path / name for name in ("slow", "command")]
     # The handler needs most of `shutdown_s`.
@@ -135,7 +133,7 @@ def test_signal_to_every_process_finishes_or_requeues_tasks(
     peer = cluster.processes["a"].pid
     for pid in (peer, *list_descendants(peer)):
         os.kill(pid, signum)
-    assert cluster.wait_for_exit("a") == code
+    assert cluster.wait_for_exit("a") == 0
     cluster.start("a")
     assert (slow.result(60), command.result(60)) == (1, "done")
 

@@ -1,4 +1,4 @@
-"""HTTP handlers that administer the cluster: members, leadership, the feature level, erasure and backups.
+"""HTTP handlers that administer the cluster: members, leadership, the feature level, reloads, erasure and backups.
 
 A change is acknowledged when it is committed. The later promotion of a learner is visible in `GET /v1/cluster`. Every
 principal can list the addresses, because clients need them for failover.
@@ -33,6 +33,8 @@ from quorate.api.cluster import (
     MemberRequest,
     PeerAddressInfo,
     PeerListInfo,
+    ReloadInfo,
+    ReloadRequest,
 )
 from quorate.api.endpoint import BINARY
 from quorate.consensus.admin.backup import TIMED_OUT, BackupStream
@@ -144,6 +146,21 @@ async def drain_peer(service: HttpService, request: HttpRequest, body: DrainRequ
     await service.gateway.propose(drain, request.timeout_s())
     member = next(member for member in service.peer.status().members if member.id == name)
     return DrainInfo(name, member.state, member.running)
+
+
+@route(api.RELOAD)
+async def reload_peer(service: HttpService, request: HttpRequest, body: ReloadRequest) -> ReloadInfo:
+    peer = service.peer
+    # Behind a load balancer, a caller could otherwise reload the same peer every time.
+    if service.require_member(request.path_param, "id") != peer.id:
+        detail = f"peer {peer.id} has received the request for {request.path_param}; use that peer's own address"
+        raise ProblemError(409, "wrong_peer", detail, field="id")
+    if service.reload is None:
+        raise ProblemError(409, "reload_failed", "this peer is embedded in an application; restart that application")
+    began_at = peer.now()
+    if problem := await service.reload(body.timeout):
+        raise ProblemError(409, "reload_failed", problem)
+    return ReloadInfo(peer.id, round(peer.now() - began_at, 3))
 
 
 QUORUM_WAIT_S = 5.0

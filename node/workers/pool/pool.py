@@ -48,6 +48,7 @@ from quorate.node.system.housekeeping import IDLE_INTERVAL_S, idle_delay_s
 from quorate.node.task_logs.files import LogId
 from quorate.node.workers.pool import assignment
 from quorate.node.workers.pool.assignment import Candidates, Capacity, StartMode
+from quorate.node.workers.pool.candidate import Candidate
 from quorate.node.workers.pool.containment import MAX_EXTENSION_S, Containment, blame_for_exit, requeue_lost
 from quorate.node.workers.pool.culprits import describe_location
 from quorate.node.workers.pool.estimates import MAX_PREFETCH, HandlerEstimate
@@ -156,6 +157,8 @@ class WorkerPool:
         self._notices = PendingNotices()
         self._handlers_awaiting_worker: set[str] = set()
         """The handlers whose attempts were returned during a slow start. A new claim would only be returned again."""
+        self._former_handlers: set[str] = set()
+        """The handlers that this peer had before a reload. A claim of one may have been on its way."""
         self._estimates: defaultdict[str, HandlerEstimate] = defaultdict(HandlerEstimate)
         self._overall_estimate = HandlerEstimate()
         """The estimate over all attempts that need a thread."""
@@ -172,6 +175,14 @@ class WorkerPool:
         """Start the first worker. See `WorkerSupervisor.start`."""
         self._schedule_check()
         await self.supervisor.start(wait_s)
+
+    def adopt(self, candidate: Candidate) -> None:
+        """Give all further attempts to the workers of a reload. Running attempts finish in their old workers."""
+        # The waiting attempts were accepted for the old handlers. The new ones may be missing, or run differently.
+        self._return_waiting(self._jobs.values(), "reloaded")
+        self._former_handlers.update(self.supervisor.manifest.traits)
+        self.supervisor.adopt(candidate)
+        self.on_workers_changed()
 
     # --- The interface that the peer uses ---
 
@@ -207,14 +218,16 @@ class WorkerPool:
         """Return the outcome of an attempt that cannot be queued.
 
         If `traits` is given, the peer has the requested version of the handler, but the pool is unavailable. The
-        attempt then goes back to the cluster's queue, as it does if the peer has only other versions. If the peer has
-        no handler of that name at all, the attempt fails, and the failure is logged.
+        attempt then goes back to the cluster's queue, as it does if the peer has only other versions, or if a reload
+        has removed the handler. If the peer has never had that handler, the attempt fails, and the failure is logged.
         """
         if traits is not None:
             return Returned(self._unavailable_reason(), has_started=False)
         if self.supervisor.manifest.find(attempt.handler) is not None:
             # The cluster may have an outdated list of this peer's handler versions.
             return Returned(f"this peer has no version {attempt.version} of {attempt.handler}", has_started=False)
+        if attempt.handler in self._former_handlers:
+            return Returned("reloaded", has_started=False)
         message = f"this peer has no handler {attempt.handler!r}; see `modules` in its cluster file"
         return self._fail(attempt, TaskError("UnknownHandler", message))
 

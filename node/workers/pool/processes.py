@@ -25,7 +25,7 @@ import structlog
 from quorate.node.system.build import BUILD
 from quorate.node.system.host import child_environment
 from quorate.node.workers.pool.worker import Worker, WorkerListener
-from quorate.node.workers.process import reaper
+from quorate.node.workers.process import process_title, reaper
 from quorate.node.workers.protocol.messages import (
     GREETING_MAX_BYTES,
     GREETING_PREFIX,
@@ -64,14 +64,15 @@ Launcher = Callable[[int, int], Reaper]
 """Starts a worker with the descriptors of its socket and its memory file. Raises OSError."""
 
 
-def spawn_interpreter(socket_fd: int, memory_fd: int) -> Reaper:
+def spawn_interpreter(directory: str | None, socket_fd: int, memory_fd: int) -> Reaper:
     """Start a new interpreter. Unlike a fork of the peer, it shares no locks, sockets or signal handlers with it."""
     # `-P` keeps the current directory out of `sys.path`, where a file could shadow a module that the worker imports.
     worker = [sys.executable, "-P", "-m", "quorate.node.workers.process.child", str(socket_fd), str(memory_fd)]
     # The direct child is the reaper, which starts the worker and kills its descendants when the worker or peer exits.
     # It needs only the standard library, so `-I -S` makes it skip the environment's settings and the site packages.
     return subprocess.Popen(
-        [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker],
+        [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker, process_title.PLACEHOLDER],
+        cwd=directory,
         stdin=subprocess.DEVNULL,
         stdout=child_output(1),
         stderr=child_output(2),
@@ -99,7 +100,8 @@ class ProcessWorker(Worker, asyncio.Protocol):
             close_on_error.enter_context(own_end)
             self._reaper = launch(worker_end.fileno(), memory_fd)
             close_on_error.pop_all()  # The launch has succeeded, so `own_end` stays open.
-        self._listener = listener
+        self.listener = listener
+        """Receives the events. A reload replaces it when the supervisor adopts the process."""
         self._loop = asyncio.get_running_loop()
         self._init = init
         self._socket = own_end
@@ -125,7 +127,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._congested = False
-        self._listener.on_messages(self, [])  # This makes the pool assign the attempts that have waited for room.
+        self.listener.on_messages(self, [])  # This makes the pool assign the attempts that have waited for room.
 
     def data_received(self, data: bytes) -> None:
         """Read the worker's greeting, and afterwards its messages. Kill a worker that sends an invalid one."""
@@ -139,7 +141,7 @@ class ProcessWorker(Worker, asyncio.Protocol):
             assert self._transport is not None
             self._transport.abort()
         else:
-            self._listener.on_messages(self, messages)
+            self.listener.on_messages(self, messages)
 
     def _read_greeting(self, received: bytes) -> None:
         """Check the bytes that have arrived so far. Send `InitWorker` only to a worker of the peer's own build.
@@ -159,10 +161,10 @@ class ProcessWorker(Worker, asyncio.Protocol):
         if build == BUILD:
             self._greeting = None
             self._transport.write(encode_frame(self._init))
-            self._listener.on_installation_verified()
+            self.listener.on_installation_verified()
             return
         problem = f"this peer runs Quorate {BUILD}, but {build} has been installed over it; restart the peer"
-        self._listener.on_installation_faulty(self, problem)
+        self.listener.on_installation_faulty(self, problem)
         self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - the exit code says more
@@ -192,8 +194,8 @@ class ProcessWorker(Worker, asyncio.Protocol):
         if self._has_failed_to_import(code):
             advice = "see its output in the peer's log, repair the installation and restart the peer"
             problem = f"the worker process {description} before it had imported Quorate; {advice}"
-            self._listener.on_installation_faulty(self, problem)
-        self._listener.on_exit(self, description)
+            self.listener.on_installation_faulty(self, problem)
+        self.listener.on_exit(self, description)
         self.state.close()
 
     def _has_failed_to_import(self, exit_code: int) -> bool:

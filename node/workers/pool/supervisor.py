@@ -6,6 +6,8 @@ Suspects have shared workers of their own, which the other methods leave out unl
 The *fork server* is a process that has imported the application once, and forks the worker processes so that they start
 quickly. A worker *serves* while it may receive attempts: it is ready, and is neither retired nor stalled.
 
+All new workers belong to the current `Generation`. After a reload, those of the old one finish their attempts.
+
 Invariants:
 - There is always one shared worker that serves or is starting, except while the peer waits to retry a failed start.
   The peer may also *scale to zero* shared workers while it has no work for one. It does so in two cases: if
@@ -14,13 +16,13 @@ Invariants:
 - A worker is never killed because of a stopping handler while it runs a healthy attempt.
 - The number of workers is bounded by `max_workers`. A draining worker does not count, because it must not keep free
   slots from being used. It holds an attempt or is about to end, so the number of attempts bounds those workers.
+  The same applies to the workers of old generations.
 - While new interpreters have another build or cannot import Quorate, the peer claims no task and is not ready.
 """
 
 import asyncio
 import contextlib
 import math
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -30,12 +32,12 @@ import structlog
 
 from quorate.node.handlers.registry import HandlerManifest, HandlerModuleError, HandlerSources
 from quorate.node.system.clock import RunningClock
-from quorate.node.system.fork_safety import FORK_ADVICE, FORK_PROBLEM, supports_forks
 from quorate.node.system.host import is_process_stopped, process_memory_bytes
-from quorate.node.system.import_path import pin_import_entry
+from quorate.node.workers.pool.candidate import Candidate
 from quorate.node.workers.pool.culprits import read_stack
+from quorate.node.workers.pool.generation import Generation
 from quorate.node.workers.pool.local_worker import LocalWorker, RegistryLoader
-from quorate.node.workers.pool.processes import ForkServer, ProcessWorker, spawn_interpreter
+from quorate.node.workers.pool.processes import ProcessWorker
 from quorate.node.workers.pool.worker import Worker, WorkerJob
 from quorate.node.workers.protocol.messages import (
     NAMESPACE_WORKERS,
@@ -45,7 +47,6 @@ from quorate.node.workers.protocol.messages import (
     ForkServerReady,
     ForkUnsafe,
     FromWorker,
-    InitWorker,
     LogGrown,
     LoopStack,
     ProgressUpdate,
@@ -157,9 +158,9 @@ class WorkerSupervisor:
         """Returns the seconds until a schedule of the cluster is next due."""
         self._max_shared = self._settings.max_processes if self._load_local is None else 1
         """The most shared workers that may divide the same load. An embedded peer has only the one in this process."""
-        self._may_fork = self._settings.start_method == "fork" and supports_forks()
-        self._fork_server: ForkServer | None = None
-        """While it is set, all worker processes are its forks."""
+        self._generation = Generation(self._sources, self._settings)
+        self.old_generations: list[Generation] = []
+        """The generations that reloads have replaced, and that still have a process."""
         self._has_isolated_tasks = False
         """Whether the peer has run a task that asks for isolation."""
         self._overloaded_s = 0.0
@@ -222,15 +223,16 @@ class WorkerSupervisor:
                 worker.stop(self._clock.now() + timeout_s)
         deadline = time.monotonic() + timeout_s
         await self._wait_for_exits(timeout_s)
-        self._stop_unused_server(timeout_s)  # The fork server can stop only after its workers.
+        self._stop_unused_server(self._generation, timeout_s)  # The fork server can stop only after its workers.
         await self._wait_for_exits(max(0.0, deadline - time.monotonic()))
         for worker in self.workers:
             if timeout_s:
                 self.kill(worker, "its stop hooks or other threads did not finish in time")
             else:
                 worker.kill("the peer is stopping")  # The worker had no time, so it is not at fault.
-        if self._fork_server is not None:
-            self._fork_server.process.kill("the peer is stopping")
+        for generation in (*self.old_generations, self._generation):
+            if generation.server is not None:
+                generation.server.process.kill("the peer is stopping")
         await self._wait_for_exits(EXIT_WAIT_S)
 
     async def _wait_for_exits(self, timeout_s: float) -> None:
@@ -292,7 +294,8 @@ class WorkerSupervisor:
 
     def _count_startable(self, *, isolated: bool) -> int:
         """Return how many more workers of one kind `max_workers` allows."""
-        used = sum([worker.isolated == isolated and not worker.is_draining for worker in self.workers])
+        current = [worker for worker in self.workers if self._find_generation(worker) is self._generation]
+        used = sum([worker.isolated == isolated and not worker.is_draining for worker in current])
         return self._settings.max_workers - used
 
     @property
@@ -422,11 +425,11 @@ class WorkerSupervisor:
         worker: Worker
         if self._load_local is not None and not isolated:
             worker = LocalWorker(self._load_local, self._settings, self)
-        elif self._is_server_starting:
+        elif self._generation.is_server_starting:
             return  # A fork of that process will be ready sooner than a second interpreter.
         else:
             try:
-                worker = self._launch_process(isolated=isolated)
+                worker = self._generation.launch(self, isolated=isolated)
             except OSError as error:
                 self._on_start_failed(f"cannot start a worker process: {error}", isolated=isolated)
                 return
@@ -434,22 +437,7 @@ class WorkerSupervisor:
         worker.state.set_lease(self._lease_until)
         self.workers.append(worker)
 
-    def _launch_process(self, *, isolated: bool) -> ProcessWorker:
-        """Fork a worker from the server if there is one, and otherwise start an interpreter. Raises OSError."""
-        import_path = [pin_import_entry(str(entry)) for entry in sys.path]
-        init = InitWorker(import_path, self._sources, self._settings, isolated, self._may_fork)
-        return ProcessWorker(init, spawn_interpreter if self._fork_server is None else self._fork_server.fork, self)
-
-    # --- The fork server ---
-
-    @property
-    def _is_server_starting(self) -> bool:
-        """Whether a new interpreter is importing the application, and may become the fork server."""
-        return self._may_fork and self._fork_server is None and any(not each.ready for each in self._processes)
-
-    @property
-    def _processes(self) -> list[Worker]:
-        return [worker for worker in self.workers if worker.is_process]
+    # --- Generations and their fork servers ---
 
     def _on_server_ready(self, process: ProcessWorker) -> None:
         """Make a starting worker the fork server, and fork the worker for which it was started.
@@ -457,38 +445,50 @@ class WorkerSupervisor:
         A new interpreter begins in `workers` like any worker. If it may fork, it announces after the imports that it is
         the fork server instead, and leaves that list.
         """
-        if process.kill_reason:
-            return  # The message was on its way when the peer killed the process.
         self.workers.remove(process)
-        process.ready = True
-        self._fork_server = ForkServer(process)
+        self._generation.on_server_ready(process)
         self._start_worker(isolated=process.isolated, for_suspects=process.for_suspects)
 
-    def _stop_unused_server(self, timeout_s: float) -> None:
-        """Ask the fork server to exit if it has no workers.
+    def _stop_unused_server(self, generation: Generation, timeout_s: float) -> None:
+        """Ask a fork server to exit if it has no workers.
 
         Its process is added to `workers`, so that `check` kills it if it has not exited within `timeout_s`.
         """
-        if self._fork_server is not None and not self._processes:
-            self.workers.append(self._fork_server.process)
-            self._fork_server.process.stop(self._clock.now() + timeout_s)
-            self._fork_server = None
+        if (process := generation.stop_unused_server(self._clock.now() + timeout_s)) is not None:
+            self.workers.append(process)
 
-    def _on_server_lost(self, server: ForkServer, description: str) -> None:
-        """Mark all worker processes as killed, because the fork server has exited and its reaper has ended them.
+    def adopt(self, candidate: Candidate) -> None:
+        """Make a ready candidate the current generation, and retire all other workers."""
+        for worker in self.workers:
+            worker.retired = True
+            if not worker.ready:
+                worker.stop_deadline = self._clock.now()  # With a deadline, `on_exit` does not count a failure.
+                worker.kill("a reload has replaced it")
+        self.old_generations.append(self._generation)
+        self._generation = candidate.generation
+        self._check_old_generations()
+        # Whatever has kept the old code from starting says nothing about the new code.
+        self._backoff = RestartBackoff()
+        self._installation_problem = ""
+        self._isolated_start_problem = ""
+        for process in self._generation.list_all_processes():
+            process.listener = self
+        for worker, report in candidate.started.items():
+            worker.state.set_lease(self._lease_until)
+            self.workers.append(worker)
+            self._on_ready(worker, report)
 
-        `has_lost_fork_server` keeps their attempts from being blamed. `description` says how the server has ended.
+    def _find_generation(self, worker: Worker) -> Generation:
+        for generation in self.old_generations:
+            if worker in generation.list_all_processes():
+                return generation
+        return self._generation
 
-        The loss counts as a failed start, so the next interpreter is started after a delay.
-        """
-        self._fork_server = None
-        server.on_exit()
-        for worker in self._processes:
-            worker.has_lost_fork_server = True
-            worker.kill(f"the fork server {description}")
-        if not self.is_stopping:
-            # With `_load_local`, the shared worker runs in this process, so only isolated attempts are affected.
-            self._on_start_failed(f"the fork server {description}", isolated=self._load_local is not None)
+    def _check_old_generations(self) -> None:
+        """Stop the fork server of each old generation that has no workers left, and then forget the generation."""
+        for generation in self.old_generations:
+            self._stop_unused_server(generation, STOP_TIMEOUT_S)
+        self.old_generations = [generation for generation in self.old_generations if generation.processes]
 
     # --- Health ---
 
@@ -513,7 +513,7 @@ class WorkerSupervisor:
             self.request_isolated(1)
         self._add_shared_if_overloaded(elapsed_s, waiting_for_core)
         if self._settings.stops_last_worker:  # A peer that scales to zero keeps no fork server either.
-            self._stop_unused_server(STOP_TIMEOUT_S)
+            self._stop_unused_server(self._generation, STOP_TIMEOUT_S)
 
     def _check_worker(self, worker: Worker, now: float, elapsed_s: float) -> None:
         """Check a starting or running worker, or kill one that was asked to stop and has missed its deadline.
@@ -573,8 +573,8 @@ class WorkerSupervisor:
             _, longest_timeout_s = START_TIMEOUT_S
             self._start_timeout_s = min(longest_timeout_s, 2 * worker.start.waited_s)
             self._abort_start(worker, f"it was still {worker.start.step} after {age_s:.0f} s", is_hung=True)
-            if self._fork_server is not None and self._fork_server.has_pending_forks:
-                self._fork_server.process.kill("it did not respond")  # The server has left a fork unanswered.
+            if (server := self._generation.server) is not None and server.has_pending_forks:
+                server.process.kill("it did not respond")  # The server has left a fork unanswered.
 
     def _abort_start(self, worker: Worker, problem: str, *, is_hung: bool = False) -> None:
         self._on_start_failed(problem, isolated=worker.isolated, is_hung=is_hung)
@@ -670,9 +670,10 @@ class WorkerSupervisor:
 
     def on_messages(self, worker: Worker, messages: list[FromWorker]) -> None:
         """Handle a batch from a worker or the fork server. Most messages of a worker also count as a heartbeat."""
-        if self._fork_server is not None and worker is self._fork_server.process:
+        generation = self._find_generation(worker)
+        if generation.server is not None and generation.is_server(worker):
             for message in messages:
-                self._fork_server.on_message(message)
+                generation.server.on_message(message)
             return
         for message in messages:
             if not isinstance(message, _SENT_DURING_STALLS):
@@ -699,16 +700,16 @@ class WorkerSupervisor:
 
     def _on_startup_message(self, worker: Worker, message: FromWorker) -> None:
         """Handle a message in which a starting worker or fork server reports its progress, readiness or failure."""
+        if worker.kill_reason:
+            return  # The message was on its way when the peer killed the process.
         match message:
             case WorkerStarting(pid, step):
                 worker.pid = pid
                 worker.start.step = step
             case ForkServerReady() if isinstance(worker, ProcessWorker):
-                log.info("fork_server_started", pid=worker.pid)
                 self._on_server_ready(worker)
-            case ForkUnsafe(obstacle):
-                self._may_fork = False
-                log.warning("fork_unsafe", cause=FORK_PROBLEM.format(obstacle), hint=FORK_ADVICE)
+            case ForkUnsafe():
+                self._generation.on_fork_unsafe(message)
             case WorkerReady():
                 self._on_ready(worker, message)
             case WorkerFailed(problem):
@@ -719,8 +720,6 @@ class WorkerSupervisor:
 
         If the worker has imported changed handlers, the peer advertises them and retires the workers with the old code.
         """
-        if worker.kill_reason:
-            return  # The message was on its way when the peer killed the worker.
         worker.ready = True
         worker.pid = message.pid
         worker.active_at = time.monotonic()
@@ -757,8 +756,15 @@ class WorkerSupervisor:
         `description` continues a sentence that begins with "the worker process".
         """
         worker.has_exited = True
-        if self._fork_server is not None and worker is self._fork_server.process:
-            self._on_server_lost(self._fork_server, description)
+        generation = self._find_generation(worker)
+        is_server = generation.is_server(worker)
+        generation.on_exit(worker, description)
+        self._check_old_generations()
+        if is_server:
+            if generation is self._generation and not self.is_stopping:
+                # The next interpreter is started after a delay. With `_load_local`, the shared worker runs in this
+                # process, so only isolated attempts are affected.
+                self._on_start_failed(f"the fork server {description}", isolated=self._load_local is not None)
             return
         self.workers.remove(worker)
         self._exited.set()
@@ -768,7 +774,7 @@ class WorkerSupervisor:
         if not worker.ready:
             # The worker has exited during its startup, and another fork would run the same code. A new fork server
             # imports the application again, which may have been fixed by then.
-            self._stop_unused_server(STOP_TIMEOUT_S)
+            self._stop_unused_server(generation, STOP_TIMEOUT_S)
         self._listener.on_worker_lost(worker, description)
         self._replenish()
         self._listener.on_workers_changed()

@@ -181,7 +181,7 @@ class SlotAllocator:
 
 
 class WorkerListener(Protocol):
-    """Receives the events of workers. `WorkerSupervisor` implements it."""
+    """Receives the events of workers. `WorkerSupervisor` implements it, and so does `Candidate`."""
 
     def on_messages(self, worker: "Worker", messages: list[FromWorker]) -> None: ...
 
@@ -190,7 +190,7 @@ class WorkerListener(Protocol):
     def on_installation_verified(self) -> None:
         """Called when a worker process has greeted the peer with the peer's own build."""
 
-    def on_installation_faulty(self, worker: "Worker", problem: str) -> None:
+    def on_installation_faulty(self, worker: "Worker", problem: str, /) -> None:
         """Called when a worker process has another build, or could not import Quorate."""
 
 

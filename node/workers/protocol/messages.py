@@ -61,7 +61,7 @@ class WorkerSettings(WorkersConfig, frozen=True):
 
         Each of `max_threads` synchronous attempts may keep a retired worker alive. The limit then still leaves room for
         `max_processes` serving workers, a replacement for each, and the workers that keep namespaces apart. Draining
-        workers do not count.
+        workers do not count, and neither do those that a reload has replaced.
         """
         return self.max_threads + 2 * self.max_processes + NAMESPACE_WORKERS
 

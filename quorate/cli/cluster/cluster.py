@@ -1,4 +1,4 @@
-"""The `quorate cluster` commands, which pause, restart and upgrade a cluster."""
+"""The `quorate cluster` commands, which pause, reload, restart and upgrade a cluster."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import click
 
 from quorate.api.cluster import ERASURE_WAIT_S
 from quorate.api.pauses import PauseScope
+from quorate.cli.cluster.reload import reload
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
@@ -204,6 +205,6 @@ def delete_revocation(connection: CliConnection, revocation_id: str) -> None:
     connection.output.record({"id": revocation_id, "deleted": True})
 
 
-@click.group(cls=ClientGroup, commands=[leader, level, pause, resume, list_pauses, restart, erase, revocations])
+@click.group(cls=ClientGroup, commands=[leader, level, pause, resume, list_pauses, reload, restart, erase, revocations])
 def cluster() -> None:
-    """Pause, restart and upgrade the cluster, or move its leader."""
+    """Pause, reload, restart and upgrade the cluster."""

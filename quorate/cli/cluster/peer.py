@@ -1,6 +1,7 @@
 """The `quorate peer` command."""
 
 import os
+import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +13,7 @@ from quorate.cli.common.help import examples
 from quorate.cli.common.options import DIRECTORY, EXISTING_FILE, parse_pairs
 from quorate.cli.common.output import warn
 from quorate.platforms import require_posix
+from quorate.platforms.systemd import writes_to_journal
 
 if TYPE_CHECKING:
     from quorate.node.config import ClusterConfig
@@ -91,9 +93,10 @@ def peer(file: Path | None, peer_id: str | None, address: str | None, **options:
     Otherwise, FILE is the cluster file, and ID names one of its peers. With --join and --token, a new peer joins a
     running cluster instead. The same command restarts that peer later.
 
-    The peer runs until SIGTERM or Ctrl-C.
+    The peer runs until SIGTERM or Ctrl-C. SIGHUP makes it load new code, like `quorate cluster reload`.
     """
     require_posix()
+    signal.signal(signal.SIGHUP, lambda *_: None)  # Until the first worker starts, there is nothing to reload.
     from quorate.node.system.tuning import fast_imports, tune_gc
 
     with fast_imports():
@@ -102,7 +105,7 @@ def peer(file: Path | None, peer_id: str | None, address: str | None, **options:
         from quorate.node.system.logs import LogSettings, configure_logging
 
     os.environ.pop(JOIN_TOKEN_VARIABLE, None)  # Worker processes must not inherit it.
-    logging = LogSettings(options["log_format"], options["log_level"])
+    logging = LogSettings(options["log_format"], options["log_level"], writes_to_journal())
     configure_logging(logging)
     is_member = file is not None or address is not None
     if is_member:

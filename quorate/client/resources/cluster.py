@@ -13,6 +13,7 @@ from quorate.api import shards as shards_api
 from quorate.api.cluster import (
     DRAIN_S,
     ERASURE_WAIT_S,
+    RELOAD_S,
     ClusterInfo,
     DrainInfo,
     DrainRequest,
@@ -23,6 +24,8 @@ from quorate.api.cluster import (
     LeaderTransferRequest,
     MemberChangeInfo,
     MemberRequest,
+    ReloadInfo,
+    ReloadRequest,
 )
 from quorate.api.credentials import (
     JoinTokenInfo,
@@ -247,6 +250,27 @@ class AsyncOperations(AsyncResource):
             member = next(member for member in status.peers if member.id == peer)
             drain = DrainInfo(peer, member.state, member.running)
         return drain
+
+    async def reload(self, peer: str, timeout: Duration = RELOAD_S) -> ReloadInfo:
+        """Make a peer load new application code without a restart, and wait until that code serves.
+
+        Running attempts finish on the old code. Peers do not forward this request, so use a client whose only endpoint
+        is that peer.
+
+        Args:
+            peer: Peer ID.
+            timeout: Seconds for the imports and the start hooks. Defaults to 60.
+
+        Returns:
+            The peer's ID and the duration of the reload.
+
+        Raises:
+            ConflictError: The new code has failed to start or needs a restart, or another peer has received the
+                request. The old code keeps serving.
+        """
+        timeout_s = to_seconds(timeout)
+        wait_s = 2 * timeout_s  # The peer first completes a reload that is in progress.
+        return await self._transport.call(cluster_api.RELOAD, peer, body=ReloadRequest(timeout_s), wait_s=wait_s)
 
     async def backup(self, write: Callable[[bytes], object]) -> None:
         """Download a backup of the cluster. Verify it with `quorate snapshot inspect`.

@@ -227,7 +227,7 @@ def test_every_declared_endpoint_is_routed_and_every_case_is_used() -> None:
 def test_only_administrators_can_change_the_cluster_or_copy_its_state() -> None:
     for name, endpoint in ENDPOINTS.items():
         changes_cluster = endpoint.path.startswith("/v1/cluster") and endpoint.method != "GET" and name != "join"
-        if changes_cluster or name in ("peer_drain", "snapshot", "join_tokens"):
+        if changes_cluster or name in ("peer_drain", "peer_reload", "snapshot", "join_tokens"):
             assert (endpoint.permission, endpoint.namespaced) == ("admin", False), name
 
 

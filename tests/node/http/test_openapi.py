@@ -54,7 +54,7 @@ MISSING_RESOURCE_OPERATIONS = {
     "session",
     "session_renew",
 }
-MISSING_RESOURCE_OPERATIONS |= {"barrier_release", "peer_remove", "peer_drain"}
+MISSING_RESOURCE_OPERATIONS |= {"barrier_release", "peer_remove", "peer_drain", "peer_reload"}
 MISSING_RESOURCE_OPERATIONS |= {"outbox_entry", "outbox_delete", "join_token_revoke", "authorities"}
 MISSING_RESOURCE_OPERATIONS |= {"reconciliation", "conflict", "conflict_resolve", "revocation_delete"}
 

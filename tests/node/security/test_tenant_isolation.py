@@ -309,6 +309,7 @@ def test_deadlock_report_names_nothing_in_another_namespace(tenants: Tenants) ->
         ("POST", "/v1/cluster/leader", {"to": "a"}),
         ("POST", "/v1/cluster/level", {}),
         ("POST", "/v1/peers/c/drain", {}),
+        ("POST", "/v1/peers/c/reload", {}),
         ("GET", "/v1/cluster/join-tokens", None),
     ],
 )

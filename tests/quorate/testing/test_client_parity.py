@@ -239,6 +239,7 @@ def unsupported_operations(cluster: Cluster) -> None:
         "operations.add_member": lambda: cluster.operations.add_member("d"),
         "operations.remove_member": lambda: cluster.operations.remove_member("a"),
         "operations.create_join_token": cluster.operations.create_join_token,
+        "operations.reload": lambda: cluster.operations.reload("a"),
     }
     assert calls.keys() == UNSUPPORTED.keys()
     for name, call in calls.items():

@@ -25,7 +25,7 @@ def end_idle_timeout(harness: PoolHarness) -> None:
 async def scale_to_zero(harness: PoolHarness) -> None:
     end_idle_timeout(harness)
     supervisor = harness.pool.supervisor
-    await harness.wait_until(lambda: not supervisor.workers and supervisor._fork_server is None, "all have stopped")
+    await harness.wait_until(lambda: not supervisor.workers and not supervisor._generation.server, "all have stopped")
 
 
 async def test_peer_without_a_worker_stays_ready_and_starts_one_for_the_next_attempt() -> None:
