@@ -24,6 +24,7 @@ from bench.cases.large_tasks import large_tasks
 from bench.cases.million import million
 from bench.cases.neighbours import neighbours
 from bench.cases.rejoin import rejoin
+from bench.cases.reloads import reloads
 from bench.cases.rolling_restart import measure_rolling_restart
 from bench.cases.shards import forwarding, shard_cpu, shard_traffic
 from bench.cases.start_latency import start_latency
@@ -44,6 +45,7 @@ CASES: dict[str, Case] = {
     "failover": failover,
     "takeover": takeover,
     "rolling-restart": measure_rolling_restart,
+    "reloads": reloads,
     "rejoin": rejoin,
     "million": million,
     "large-tasks": large_tasks,
