@@ -94,8 +94,6 @@ async def test_only_running_attempts_stay_on_the_old_code_and_old_generations_ar
         await harness.wait_until_started(running)
         waiting = harness.start("app.version")
         old_processes = list_processes(harness.pid_of(running))
-        roles = [psutil.Process(pid).cmdline()[-1].strip() for pid in old_processes[:3]]
-        assert roles == ["shared-worker", "reaper", "fork-server"]
 
         assert await site.deploy(2) == ""
         assert await harness.outcome(waiting) == await harness.run("app.removed") == unstarted("reloaded")

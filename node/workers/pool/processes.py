@@ -25,7 +25,7 @@ import structlog
 from quorate.node.system.build import BUILD
 from quorate.node.system.host import child_environment
 from quorate.node.workers.pool.worker import Worker, WorkerListener
-from quorate.node.workers.process import process_title, reaper
+from quorate.node.workers.process import reaper
 from quorate.node.workers.protocol.messages import (
     GREETING_MAX_BYTES,
     GREETING_PREFIX,
@@ -71,7 +71,7 @@ def spawn_interpreter(directory: str | None, socket_fd: int, memory_fd: int) -> 
     # The direct child is the reaper, which starts the worker and kills its descendants when the worker or peer exits.
     # It needs only the standard library, so `-I -S` makes it skip the environment's settings and the site packages.
     return subprocess.Popen(
-        [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker, process_title.PLACEHOLDER],
+        [sys.executable, "-I", "-S", reaper.__file__, str(os.getpid()), *worker],
         cwd=directory,
         stdin=subprocess.DEVNULL,
         stdout=child_output(1),

@@ -1,6 +1,6 @@
 """The entry point of a new interpreter, which imports the application and becomes a worker or the fork server.
 
-Usage: python -P -m quorate.node.workers.process.child SOCKET_FD MEMORY_FD ROLE
+Usage: python -P -m quorate.node.workers.process.child SOCKET_FD MEMORY_FD
 
 Invariants:
 - This command line, that of the reaper and the greeting never change, because a running peer starts its workers from
@@ -42,7 +42,6 @@ from quorate.node.workers.process.attempts import WorkerMode
 from quorate.node.workers.process.attribution import record_crashes
 from quorate.node.workers.process.fork_server import serve_forks
 from quorate.node.workers.process.import_log import IMPORT_LOG_VARIABLE, ImportLog
-from quorate.node.workers.process.process_title import show_role
 from quorate.node.workers.process.reaper import PR_SET_PDEATHSIG, STOP_SIGNALS, prctl
 from quorate.node.workers.process.runner import AttemptRunner
 from quorate.node.workers.protocol.messages import (
@@ -258,7 +257,6 @@ def _run_worker(
     stop_signals: StopSignals,
 ) -> None:
     """Run the start hooks, then the attempts until the peer stops the worker, and then the stop hooks."""
-    show_role("isolated-worker" if init.isolated else "shared-worker")
     # If memory runs out, Linux should kill this worker rather than the peer or the fork server.
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT), "ascii")

@@ -21,7 +21,6 @@ from collections.abc import Iterator
 import msgspec
 
 from quorate.node.workers.process import reaper
-from quorate.node.workers.process.process_title import show_role
 from quorate.node.workers.protocol.messages import (
     CollectWorker,
     ForkFailed,
@@ -45,7 +44,6 @@ def serve_forks(peer: socket.socket) -> tuple[int, int]:
     """Answer the peer until it stops the server. Return only in a new worker, with its socket and its memory file."""
     gc.freeze()  # A collection in a worker would otherwise write to every inherited object, and thus copy its page.
     _flush_streams()
-    show_role("fork-server")
     _send(peer, ForkServerReady())
     for request, descriptors in _read_requests(peer):
         match request:
@@ -116,7 +114,6 @@ def _become_reaper(server: int) -> None:
     except OSError as error:
         os._exit(error.errno or 1)
     if worker != 0:
-        show_role("reaper")
         os._exit(reaper.supervise(worker, server))
     atexit.register(_exit_worker)  # This keeps the worker from running the server's `atexit` handlers.
 
