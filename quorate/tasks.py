@@ -411,8 +411,8 @@ class Compensable(Generic[P, R_co]):
     def compensation_with_result(self, handler: Any, /) -> Any:
         """Like `compensation`, but pass the call's result too, and therefore undo only the calls that have succeeded.
 
-        A failure or a cancellation of the saga therefore does not stop a task or step of this function that has
-        started. The saga waits for its end, including its retries.
+        A workflow therefore does not stop such a task or step once it has started in a saga. If the call is cancelled,
+        the saga waits for its end, including its retries, and then undoes it.
 
         Args:
             handler: A decorated function whose first parameter takes the result. The others are those of this function.

@@ -164,7 +164,6 @@ class ChildHandle(_HandleInBody):
     def cancel(self, reason: str = "") -> bool:  # noqa: ARG002 - the signature of `Handle.cancel`
         """Request the cancellation of the call. Return False if it has already ended in another way."""
         self._workflow.check_active()
-        self._call.must_finish = False  # Unlike a cancelled wait, this request names the call.
         self._workflow.replay.calls.cancel(self._call)
         return not self._call.has_fired or self.cancelled()
 
@@ -200,7 +199,7 @@ class ChildHandle(_HandleInBody):
             # can record nothing. A branch that is stopped because the function has returned spares its child task.
             branch = self._workflow.branch
             if self._workflow.is_active and (branch is None or not branch.spare(self._call)):
-                self._workflow.replay.calls.cancel(self._call)
+                self.cancel()
             raise
         return self.result()
 
@@ -816,8 +815,7 @@ class Body:
             self.block(handle._call)
         # An async body, which blocks here on a synchronous step, receives its cancellation as `CancelledError`.
         except (Cancelled, asyncio.CancelledError):
-            self.check_active()
-            self.replay.calls.cancel(handle._call)
+            handle.cancel()
             raise
         return handle.result()
 
@@ -1135,6 +1133,7 @@ class Body:
         if not saga.compensations and any(map(_has_succeeded, saga.block.list_to_undo())):
             self.report_saga_without_compensations(saga)
         if raised is None or find_restart(raised):
+            yield from self._undo_unwanted(saga)
             return
         # An error caused by an object of another event loop holds the workflow, and must start no compensation.
         self.check_error(raised)
@@ -1142,8 +1141,22 @@ class Body:
         vars(raised).setdefault(_HANDLED_AT, self.replay.calls.request_count)
         yield from self._end_started_work(saga)
         self.replay.sagas.on_failed(saga.block, self.replay.calls.request_count)
-        for call in saga.block.list_to_undo():
-            if not call.is_settled:  # Otherwise, a saga inside this one has already failed.
+        yield from self._undo(saga, saga.block.list_to_undo(), raised)
+
+    def _undo_unwanted(self, saga: OpenSaga) -> Iterator[Trigger]:
+        """Undo the calls of a successful saga that ran to their end although the code had cancelled them.
+
+        Otherwise, a payment that has exceeded its timeout would stand beside the one that the code has made instead.
+        """
+        unwanted = [call for call in saga.block.list_to_undo() if call.is_unwanted and not call.is_read]
+        if unwanted:
+            yield from unwanted
+            yield from self._undo(saga, unwanted, Cancelled())
+
+    def _undo(self, saga: OpenSaga, calls: Sequence[Call], raised: BaseException) -> Iterator[Trigger]:
+        """Run the compensations of calls that have ended, one after the other."""
+        for call in calls:
+            if not call.is_settled:  # Otherwise, a saga inside this one has already dealt with it.
                 call.is_settled = True
                 call.compensation = self._request_compensation(call, saga.compensations.get(call))
                 if call.compensation is not None:

@@ -75,8 +75,10 @@ class Call(Trigger):
 
     A payment that was cancelled while it waited for its response would otherwise never be refunded.
     """
+    is_unwanted: bool = False
+    """Whether the code has cancelled a call that must finish. Its saga then undoes it, even if that saga succeeds."""
     is_settled: bool = False
-    """Whether a failed saga has decided how to undo the call, so that an enclosing saga must not undo it again."""
+    """Whether a saga has decided how to undo the call, so that an enclosing saga must not undo it again."""
     compensation: "Call | None" = None
     """The compensation that this saga has requested."""
     has_not_run: bool = False

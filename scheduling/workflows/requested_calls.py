@@ -180,6 +180,7 @@ class RequestedCalls:
         if call.has_fired or call.is_cancelled:
             return
         self.observe(call)
+        call.is_unwanted = call.must_finish
         # An earlier attempt may have started a step that is still queued here, if the journal has its record.
         may_have_started = call.id not in self.queued_steps or self._recorded.has_current_round(call)
         if call.must_finish and call.record.kind == "step" and may_have_started:

@@ -210,27 +210,42 @@ def test_started_call_runs_to_its_end_if_its_compensation_needs_the_result(
     assert refunds == ["receipt"]
 
 
-@pytest.mark.parametrize(("delay_s", "is_explicit"), [(10 * MINUTE, False), (0, True)])
-def test_call_whose_result_a_saga_needs_is_cancelled_before_its_start_or_by_its_handle(
-    cluster: Cluster, delay_s: int, is_explicit: bool
+@pytest.mark.parametrize(
+    ("kind", "delay_s", "fails_later", "ledger"),
+    [
+        ("step", 0, False, ["fast", "slow", "refund slow"]),
+        ("task", 0, False, ["fast", "slow", "refund slow"]),
+        ("task", 0, True, ["fast", "slow", "refund slow"]),
+        ("task", MINUTE, False, ["fast"]),
+    ],
+)
+def test_successful_saga_undoes_a_call_that_has_finished_after_its_timeout(
+    services: Services, kind: str, delay_s: int, fails_later: bool, ledger: list[str]
 ) -> None:
-    @quorate.task("charge")
-    async def charge() -> None:
-        await asyncio.sleep(MINUTE)
+    booked = []
+    ship, _, _ = services.declare("ship")
 
-    @quorate.workflow("order")
-    def order() -> None:
-        with quorate.saga():
-            child = charge.options(delay=delay_s).submit()
-            quorate.sleep(10)
-            if is_explicit:
-                child.cancel()
-            raise LookupError
+    @getattr(quorate, kind)("charge")  # type: ignore[untyped-decorator]
+    async def charge(provider: str) -> str:
+        await asyncio.sleep(20 if provider == "slow" else 0)
+        booked.append(provider)
+        return provider
 
-    charge.compensation_with_result(quorate.step("refund")(lambda _receipt: None))
-    cluster.register(order, charge)
-    assert isinstance(order.submit().exception(), LookupError)
-    assert [each.state for each in cluster.tasks(handler="charge")] == ["cancelled"]
+    async def order(number: str) -> None:
+        async with quorate.saga():
+            try:
+                await asyncio.wait_for((charge.options(delay=delay_s) if delay_s else charge)("slow"), 5)
+            except TimeoutError:
+                await charge("fast")
+        await ship.submit(number)
+
+    charge.compensation_with_result(
+        quorate.step("refund")(lambda receipt, provider: booked.append(f"refund {receipt}"))
+    )
+    services.cluster.register(*[charge] * (kind == "task"))
+    services.down = {"ship"} if fails_later else set()
+    handle = services.start(order)
+    assert (services.retry(handle) if fails_later else handle.state, booked) == ("succeeded", ledger)
 
 
 # --- kept calls

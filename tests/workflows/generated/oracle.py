@@ -438,7 +438,7 @@ class Call:
         self.label: str = function.function.__name__ if function.kind == "workflow" else arguments[0]
         if compensates:
             self.label = function.function.__name__.removeprefix("undo_")
-        self.is_undone = False
+        self.is_undone = self.is_unwanted = False
         takes_result = vars(function.function).get("compensation", (None, False))[1]
         self.must_finish = takes_result and parent is not None and bool(_SAGAS.get())
         self.number = len(world.calls)
@@ -540,6 +540,7 @@ class Call:
         if self.run is not None:
             self.world.loop.after(0, self.run.cancel)
             return
+        self.is_unwanted = self.must_finish
         if self.must_finish and self.function.kind == "step":
             self.world.reject("a step whose result a saga needs is cancelled before it has started")
         if self._start is not None:
@@ -619,6 +620,7 @@ class LongStep(Call):
             return
         assert self.parent is not None
         if self.must_finish and self.parent.call.outcome is None:
+            self.is_unwanted = True
             if self.world.loop.hour == self._start_hour:
                 self.world.reject("a long step is cancelled while it may be starting or ending")
             return
@@ -1020,7 +1022,12 @@ class Saga:
 
     def _leave(self, error: BaseException | None) -> bool:
         _SAGAS.set(_SAGAS.get()[:-1])
-        return error is not None and not isinstance(error, Restarted) and not self._run.world.is_over
+        has_failed = error is not None and not isinstance(error, Restarted)
+        if not has_failed and any(call.is_unwanted and not call.delivered.done() for call in self.calls):
+            self._run.world.reject("a successful saga waits for a call that it has cancelled")
+        if not has_failed and any(call.is_unwanted and isinstance(call, LongStep) for call in self.calls):
+            self._run.world.reject("a successful saga undoes a call that it has cancelled")
+        return has_failed and not self._run.world.is_over
 
     async def _compensate(self) -> None:
         """Undo the block. A cancellation that arrives meanwhile is raised afterwards."""
