@@ -44,6 +44,7 @@ EXEMPT_HASHES = {
     "node.system.build.digest_modules": "it identifies the build",
     "scheduling.model.declaration.digest_types": "a different result counts as a deploy",
     "scheduling.placement.strategies.affinity": "it only ranks the peers, and the log decides between their claims",
+    "scheduling.workflows.rewind.enter": "the workflow `sample.saga` has the random values that derive from it",
 }
 EXEMPT_DECODERS = {
     "node.http.cross_shard.listing": "a cursor that cannot be decoded is rejected, and the client starts again",
@@ -53,6 +54,7 @@ EXEMPT_DECODERS = {
     "node.workers.pool.processes": "a peer uses only workers of its own build",
 }
 EXEMPT_LAYOUTS = {
+    "node.system.reload_socket": "it reads a structure of the kernel",
     "node.workers.protocol.shared_state": "a peer uses only workers of its own build",
 }
 
