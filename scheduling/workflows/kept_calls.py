@@ -38,6 +38,11 @@ class KeptCalls:
         """The decisions that no call has needed so far in this replay."""
         self._is_accepted: dict[str, bool] = {}
         """For each name that has a decision, whether its calls keep their IDs (`accept`) or get new ones (`skip`)."""
+        self.is_cancelling = False
+        """Whether the journal has a cancellation since the latest retry. A hold would keep its sagas from compensating.
+
+        A changed call then counts as new, and the cancellation reaches the code before that call starts.
+        """
 
     def rewind(self, raised: Raised, records: Iterable[Called]) -> None:
         """Apply a retry. `records` has the calls that no earlier retry has discarded, in order within each group."""
@@ -88,6 +93,8 @@ class KeptCalls:
         if record is not None:
             return None
         if kept.name not in self._is_accepted:
+            if self.is_cancelling:
+                return None
             difference = arguments.find_difference(kept.fingerprint)
             raise ChangedCallError(
                 f"the retry has kept {describe_call(kept)}, but the code now passes {arguments.preview}"
@@ -113,6 +120,6 @@ class KeptCalls:
     def check_complete(self) -> None:
         """Raise `ChangedCallError` if a function that has returned or restarted has omitted a kept call."""
         omitted = self.list_omitted()
-        if omitted and not any(release.skip for release in self._releases):
+        if omitted and not self.is_cancelling and not any(release.skip for release in self._releases):
             others = f" and {len(omitted) - 1} more" if omitted[1:] else ""
             raise ChangedCallError(f"the retry has kept {describe_call(omitted[0])}{others}, which the code now omits")

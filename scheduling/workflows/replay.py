@@ -124,7 +124,10 @@ class Replay:
                     self.messages.load_reply(event)
                 case Released() if event.hold == CHANGED_CALL:
                     self.recorded.kept.load_release(event)
+                case CancelRequested():
+                    self.recorded.kept.is_cancelling = True
                 case Retried():
+                    self.recorded.kept.is_cancelling = False
                     self._rewind(entry.at_ms)
                 case Signalled() if event.backlog_number:
                     self.messages.load_from_backlog(event.name, len(self.entries) - 1)

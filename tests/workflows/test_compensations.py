@@ -310,6 +310,22 @@ def test_each_changed_call_has_its_own_decision_and_each_retry_asks_again(cluste
     assert services.list_effects() == ["bill", "email", "email", "email", "reserve", "ship"]
 
 
+def test_cancellation_of_a_held_retry_compensates(services: Services) -> None:
+    reserve = declare_reserve(services)
+    ship, _, _ = services.declare("ship")
+
+    def order(number: str) -> None:
+        with quorate.saga():
+            ship(number, reserve(number))
+
+    services.down = {"ship"}
+    handle = services.start(order)
+    assert services.retry(handle) == "held"
+    handle.cancel()
+    services.cluster.run(MINUTE)
+    assert (handle.state, services.list_effects()) == ("cancelled", [])
+
+
 def test_accepted_call_in_a_loop_keeps_its_own_id(cluster: Cluster, services: Services) -> None:
     reserve = declare_reserve(services)
     pack, _, unpack = services.declare("pack")
