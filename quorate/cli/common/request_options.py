@@ -124,7 +124,7 @@ def _describe_type(kind: inspect.Type) -> dict[str, Any]:
         case inspect.IntType(ge=low, le=high):
             return {"type": click.IntRange(low, high)}
         case inspect.FloatType(ge=low):
-            return {"type": Seconds(low)}
+            return {"type": Seconds(low or 0)}
         case inspect.LiteralType(values):
             return {"type": click.Choice([str(value) for value in values])}
     return {}
