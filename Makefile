@@ -53,7 +53,7 @@ test-fast: $(TEST_ENV)
 	@$(TESTS) -m "not slow and not soak" --hypothesis-profile=quick
 
 test-slow: venv ## run the remaining tests, variants, seeds and examples, mutants, multi-process tests and runbooks
-	@$(TESTS) -m "slow and not soak or hypothesis and not soak"
+	@$(TESTS) -m "slow and not soak or hypothesis and not soak" $(ARGS)
 
 docs: venv ## build the documentation site into build/site; warnings are errors
 	@$(MKDOCS) build

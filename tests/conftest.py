@@ -1,7 +1,7 @@
 """Shared pytest configuration.
 
 Property tests use a fixed seed, except in `make soak`. Tests run in parallel, but those that start real peers run
-serially, so that clusters do not compete for CPU.
+in one series, or in two in the slow tier, so that few clusters compete for CPU.
 """
 
 import gc
@@ -10,6 +10,7 @@ import resource
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
 from pathlib import Path
@@ -18,7 +19,7 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from tests.tiers import assign_tiers
+from tests.tiers import assign_tiers, order_samples_last
 
 TESTS = Path(__file__).parent
 
@@ -102,6 +103,15 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--start-before", type=float, metavar="UNIX_TIME", help="skip the tests that would start later")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if (deadline := item.config.getoption("start_before")) and time.time() > deadline:
+        pytest.skip("NOT RUN, because the time limit was reached; `.ci/run slow` has no limit")
+
+
 def pytest_report_header(config: pytest.Config) -> list[str]:
     paths = [str(path.relative_to(config.rootpath)) for path in _list_uncollectable(config)]
     return [f"slow tests that need `make venv` and are not collected: {', '.join(paths)}"] if paths else []
@@ -118,11 +128,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return
     live = [item for item in items if item.get_closest_marker("real_peers")]
     others = [item for item in items if not item.get_closest_marker("real_peers")]
+    is_fast_tier = config.option.markexpr.startswith("not slow")
     for item in live:
-        item.add_marker(pytest.mark.xdist_group("real peers"))
-    if config.option.markexpr.startswith("not slow"):
+        # As one series, these tests would outlast all others. The two are about equally long.
+        is_second = not is_fast_tier and item.path.parent == TESTS / "live" and item.path not in NEEDS_PACKAGE
+        item.add_marker(pytest.mark.xdist_group("more real peers" if is_second else "real peers"))
+    if is_fast_tier:
         # Fast tests cost little more than their dispatch, and those of one module share fixtures and caches.
         for item in others:
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
-    # Start the serial group first, because it takes the longest and uses little CPU.
-    items[:] = [*live, *others]
+    # Start the serial groups first, because they take the longest and use little CPU.
+    items[:] = [*live, *(others if is_fast_tier else order_samples_last(others))]

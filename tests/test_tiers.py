@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import NEEDS_PACKAGE
-from tests.tiers import assign_tiers
+from tests.tiers import assign_tiers, order_samples_last
 
 pytest_plugins = ["pytester"]
 
@@ -24,6 +24,7 @@ markers =
     exhaustive
     extra_variant
     fast
+    sampled
 """
 
 SUITE = """
@@ -58,6 +59,14 @@ def test_slow_module_keeps_only_its_named_tests_in_the_fast_tier(pytester: pytes
     items = pytester.getitems(f"{named}\npytestmark = [pytestmark, pytest.mark.slow]")
     assign_tiers(items)
     assert [item.name for item in items if not item.get_closest_marker("slow")] == ["test_spaced[0]", "test_spaced[2]"]
+
+
+def test_sampled_tests_run_last_and_take_turns(pytester: pytest.Pytester) -> None:
+    pytester.makeini(SETTINGS)
+    suite = SUITE.replace("@pytest.mark.parametrize", "@pytest.mark.sampled\n@pytest.mark.parametrize")
+    items = order_samples_last(pytester.getitems(f"{suite}\ndef test_last(): ..."))
+    names = " ".join(item.name.removeprefix("test_") for item in items)
+    assert names == "plain last first[0] spaced[0] spaced[1] first[1] spaced[2] first[2] spaced[3]"
 
 
 def list_fast_tests() -> set[str]:

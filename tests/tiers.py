@@ -1,6 +1,7 @@
 """The markers that divide a module or a parametrized test between the fast tier and the slow tier.
 
 `fast` exempts a test from the `slow` marker of its module. `exhaustive` moves the variants of a test to the slow tier.
+`sampled` moves them to the end of that tier, where a time limit may skip some.
 
 Invariants:
 - Adding a test never changes the tier of another test.
@@ -19,6 +20,16 @@ def assign_tiers(items: Sequence[pytest.Item]) -> None:
     for item in _find_extra_variants(items):
         item.add_marker(pytest.mark.slow)
         item.add_marker(pytest.mark.extra_variant)
+
+
+def order_samples_last(items: Sequence[pytest.Item]) -> list[pytest.Item]:
+    """Move the `sampled` tests to the end, and interleave them, so that an interrupted run has a share of each."""
+    tests: defaultdict[str, list[pytest.Item]] = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("sampled"):
+            tests[item.nodeid.partition("[")[0]].append(item)
+    shares = {item: number / len(variants) for variants in tests.values() for number, item in enumerate(variants)}
+    return sorted(items, key=lambda item: shares.get(item, -1))
 
 
 def _exempt_fast_tests(items: Sequence[pytest.Item]) -> None:

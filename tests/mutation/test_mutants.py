@@ -25,6 +25,7 @@ def short_convergence_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", MUTANTS_TO_CATCH)
 def test_each_mutant_is_caught(name: str) -> None:
     result = catch(name)
@@ -35,6 +36,7 @@ def test_each_mutant_is_caught(name: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.sampled
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_unmodified_code_passes_each_scripted_scenario(scenario: str) -> None:
     SCENARIOS[scenario]()

@@ -112,6 +112,7 @@ def short_convergence_timeout(request: pytest.FixtureRequest, monkeypatch: pytes
 
 
 @pytest.mark.slow
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("checker", "mutant", "run"),
     INJECTED_BUGS,
@@ -135,6 +136,7 @@ def test_expected_checker_detects_injected_bug(
 
 
 @pytest.mark.slow
+@pytest.mark.sampled
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.name)
 def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     outcome = play(scenario, runtime=serve_scripts)

@@ -70,6 +70,7 @@ def run_seed(profile: str, seed: int) -> RunResult:
         return play(scenario, runtime=serve_scripts, observers=[detect_busy_loop])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("profile", "seed"),
     [profile_param(profile, seed, slow=seed > 0 or profile not in FAST) for profile, seed in ALL_SEEDS],
@@ -81,6 +82,7 @@ def test_seed_passes_all_checkers(profile: str, seed: int) -> None:
         assert result.failpoints["claim.grant"] > 0, "no task was started"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("profile", [profile_param(profile) for profile in SEEDS])
 def test_each_simulation_profile_injects_the_faults_that_it_is_meant_to_test(profile: str) -> None:
     injected: Counter[str] = Counter()
@@ -91,6 +93,7 @@ def test_each_simulation_profile_injects_the_faults_that_it_is_meant_to_test(pro
     assert always <= injected.keys()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "profile", [profile_param(name) for name in ("installs", "islands", "mixed-workflows", "scheduling")]
 )

@@ -38,6 +38,7 @@ SEARCHED_SEEDS = 1_000
 
 
 @pytest.mark.exhaustive
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "start",
     [
