@@ -99,7 +99,8 @@ def test_finished_task_expires_from_the_history_of_an_idle_cluster() -> None:
     index = peer.raft.last_index
     assert peer.find(reply.task) is not None
     world.run(45.0)
-    assert (peer.find(reply.task), peer.raft.last_index) == (None, index)
+    # One entry expires the block, because peers delete only what had expired at the last entry.
+    assert (peer.find(reply.task), peer.raft.last_index) == (None, index + 1)
 
 
 def test_peer_that_cannot_hear_the_leader_expires_after_one_ttl() -> None:
