@@ -9,7 +9,7 @@ Invariant: the operator's decisions are used in the order of their entries, so e
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable
 
-from quorate.scheduling.model.journal import Called, Raised, Released
+from quorate.scheduling.model.journal import CHANGED_CALL, Called, CancelRequested, Raised, Released
 from quorate.scheduling.model.types import TaskId
 from quorate.scheduling.workflows.arguments import CallArguments
 from quorate.scheduling.workflows.calls import describe_call
@@ -61,9 +61,11 @@ class KeptCalls:
         self.expected = {group: calls for group, calls in groups.items() if any(calls.values())}
         self._releases.clear()
 
-    def load_release(self, release: Released) -> None:
-        if release.accept or release.skip:
-            self._releases.append(release)
+    def load_decision(self, event: Released | CancelRequested) -> None:
+        if isinstance(event, CancelRequested):
+            self.is_cancelling = True
+        elif event.hold == CHANGED_CALL and (event.accept or event.skip):
+            self._releases.append(event)
 
     def find_accepted(
         self, group: CallGroup, arguments: CallArguments, record: Called | None, *, is_rewound: bool

@@ -122,10 +122,8 @@ class Replay:
                     # The code must repeat its answer to an update, as it must repeat a call.
                     self._requests_end = len(self.entries)
                     self.messages.load_reply(event)
-                case Released() if event.hold == CHANGED_CALL:
-                    self.recorded.kept.load_release(event)
-                case CancelRequested():
-                    self.recorded.kept.is_cancelling = True
+                case Released() | CancelRequested():
+                    self.recorded.kept.load_decision(event)
                 case Retried():
                     self.recorded.kept.is_cancelling = False
                     self._rewind(entry.at_ms)
