@@ -549,7 +549,7 @@ def test_retry_never_waits_for_an_approval_that_was_given(
     handle.exception()
     services.down = {"reserve"}  # The first retry fails before it has read the approvals in the saga again.
     assert read_advice(handle)[1] == ("failure" if is_in_saga else None)
-    choice = from_ or ("failure" if is_in_saga else None)
+    choice: Any = from_ or ("failure" if is_in_saga else None)
     services.await_failure(handle.retry(from_=choice))
     assert handle.retry(from_=choice).result() == [1, 2]
     if message == "update":
