@@ -3,7 +3,7 @@ SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .PHONY: help venv upgrade check test test-fast test-slow docs docs-serve bench bench-rivals demo explore shops up soak fuzz mutants mutate-raft stock formats clean
 
-.PHONY: api budget test-lowest test-pythons release-check
+.PHONY: api budget test-lowest test-pythons test-supervisors release-check
 
 BIN := .venv/bin
 RIVALS := build/rivals
@@ -17,6 +17,7 @@ MYPY_PATHS ?=
 # Use one more process than there are cores, because tests of real peers mostly wait.
 JOBS ?= $(shell expr $$(nproc 2>/dev/null || echo 2) + 1)
 TESTS = $(BIN)/python -m pytest -n $(JOBS) --dist loadgroup --no-loadscope-reorder
+SUDO = $(if $(filter 0,$(shell id -u)),,sudo)
 MKDOCS = PATH="$(CURDIR)/$(BIN):$$PATH" NO_MKDOCS_2_WARNING=1 mkdocs
 
 # The tests start hundreds of interpreters. Many containers disable bytecode caching, which doubles their startup time.
@@ -118,6 +119,10 @@ test-lowest: venv ## test the lowest declared version of each dependency, and ol
 
 test-pythons: venv ## run the workflow, interruption and client tests on the other supported Pythons (PYTHONS=... selects them)
 	@$(BIN)/python -m tests.release.matrix --jobs $(JOBS) pythons $(PYTHONS)
+
+test-supervisors: venv ## follow the deployment guides under systemd and Docker; this needs root privileges
+	@$(SUDO) .ci/debian-root
+	@$(SUDO) $(BIN)/python -B -m pytest -p no:cacheprovider --timeout=1200 tests/supervisors $(ARGS)
 
 release-check: venv ## check the release checklist and build the distributions; before a release, pass TAG=vx.y.z
 	@$(BIN)/python -m tests.release.checklist --tag "$(TAG)"

@@ -120,6 +120,8 @@ async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *
     node = create_node()
     node.on_state_replaced = collect_replaced_state
     reloader = node.enable_reloads()
+    # `systemctl reload` cannot print the cause, and on a busy peer it soon leaves the log lines of `systemctl status`.
+    reloader.on_finished = lambda problem: notifier.show_status(problem and f"The last reload failed: {problem}")
     starting = asyncio.ensure_future(node.start(on_loaded, require_worker=require_worker))
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():

@@ -52,6 +52,8 @@ class Reloader:
 
     def __post_init__(self) -> None:
         self._supervisor = self._pool.supervisor
+        self.on_finished: Callable[[str], None] = lambda _problem: None
+        """Receives the problem of each reload, or "" after a success."""
         self._running = asyncio.Lock()
         self._next: asyncio.Task[str] | None = None
         """The reload that has been requested and has not begun."""
@@ -79,8 +81,10 @@ class Reloader:
                 await self._reload(self._next_timeout_s)
             except _ReloadError as error:
                 log.error("reload_failed", problem=str(error), hint="the peer keeps its previous code")
+                self.on_finished(str(error))
                 return str(error)
             log.info("reloaded", duration_s=round(time.monotonic() - began_at, 1))
+            self.on_finished("")
             return ""
 
     async def _reload(self, timeout_s: float) -> None:

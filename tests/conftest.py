@@ -56,6 +56,9 @@ settings.load_profile("repeatable")
 # Keep the logs of in-process peers off stdout. pytest replaces `sys.stderr` for each test.
 structlog.configure(logger_factory=lambda *_: structlog.PrintLogger(sys.stderr))
 
+collect_ignore = ["supervisors"]
+"""These tests need root privileges and Debian's packages, and run only if the command line names them."""
+
 STARTS_PEERS = {"LiveCluster", "demo_command", "write_cluster"}
 """A test module starts real peers if it defines or imports one of these names."""
 

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [fast, package, versions, slow]
+        stage: [fast, package, versions, supervisors, slow]
     steps:
       - uses: actions/checkout@v6
         with:

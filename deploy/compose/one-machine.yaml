@@ -31,8 +31,6 @@ services:
       - socket:/run/quorate
     # Shutdown takes at most `timeouts.shutdown_s` (7 s) plus 5 s, and Docker's default is 10 s.
     stop_grace_period: 60s
-    ulimits:
-      nofile: 65536
     healthcheck:
       test: [CMD, quorate, status]
       interval: 60s

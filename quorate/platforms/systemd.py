@@ -20,7 +20,13 @@ class ServiceNotifier:
         """Send a state such as `READY=1`. If that fails, systemd reports a timeout."""
         if self._address:
             with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-                sender.sendto(state.encode(), self._address)
+                sender.sendto(state.encode(errors="replace"), self._address)
+
+    def show_status(self, text: str) -> None:
+        """Replace the text that `systemctl status` shows above the log."""
+        # The protocol has one line for each state, and systemd drops a message of more than 4 KiB.
+        line = " ".join(text.split())
+        self.send(f"STATUS={line[:1000]}")
 
 
 def writes_to_journal() -> bool:

@@ -23,8 +23,7 @@ from quorate.errors import RequestRejectedError
 from quorate.netsim.live.network.ports import free_ports
 from quorate.node.config import load
 from quorate.node.security import certs, tokens
-from tests.deploy.hosts import DEPLOY
-from tests.deploy.test_guide import block
+from tests.deploy.files import CLUSTER_GUIDE, DEPLOY, find_block
 from tests.live.test_tls import TlsCluster
 from tests.polling import eventually
 
@@ -101,7 +100,7 @@ class Prometheus:
 def prometheus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
     """Monitor a cluster with the guide's access control, in which tasks succeed, fail, wait and crash a worker."""
     find_program("prometheus")
-    guide = yaml.safe_load(block("Write the cluster file", "cluster:"))
+    guide = yaml.safe_load(find_block(CLUSTER_GUIDE, "Write the cluster file", "cluster:"))
     settings = {key: guide[key] for key in ("tls", "tokens", "principals")} | {"modules": ["monitored"]}
     cluster = TlsCluster(tmp_path_factory.mktemp("monitored"), more=yaml.safe_dump(settings))
     (cluster.directory / "monitored.py").write_text(HANDLERS)

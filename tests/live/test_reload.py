@@ -1,6 +1,7 @@
 """Real peers load new code without a restart, and report to systemd."""
 
 import os
+import re
 import shlex
 import signal
 import socket
@@ -13,8 +14,7 @@ import quorate
 from quorate.cli import main
 from quorate.cli.common.errors import ExitCode
 from quorate.platforms.launcher import QUORATE_COMMAND, ProcessLauncher
-from tests.deploy.hosts import DEPLOY
-from tests.deploy.test_guide import read_service
+from tests.deploy.files import read_service
 from tests.live.processes import ROOT, START_TIMEOUT_S, LiveCluster
 from tests.polling import eventually
 
@@ -76,7 +76,7 @@ def test_lone_peer_follows_its_release_link(
         peer = processes.start("a", command, cwd=tmp_path / "current", env=environment)
         assert systemd.recv(100) == b"READY=1"
         assert (data / "quorate.sock").exists()
-        exec_reload = read_service(DEPLOY / "systemd" / "quorate.service")["ExecReload"]
+        exec_reload = read_service("quorate.service")["ExecReload"]
         reload_unit = shlex.split(exec_reload.replace("$MAINPID", str(peer.pid)))[1:]
         long_task = client.submit("app.version", gate=str(tmp_path / "gate"))
         workflow = client.submit("app.order")
@@ -86,6 +86,7 @@ def test_lone_peer_follows_its_release_link(
         switch_release(tmp_path, 2, "1 / 0")
         assert main(reload_unit) == ExitCode.REJECTED
         assert "ZeroDivisionError" in capsys.readouterr().err
+        assert re.fullmatch(rb"STATUS=The last reload failed: .*ZeroDivisionError.*", systemd.recv(4096))
         assert client.run("app.version") == [1, "1"]
 
         switch_release(tmp_path, 3)
@@ -101,7 +102,8 @@ def test_lone_peer_follows_its_release_link(
         assert (long_task.result(START_TIMEOUT_S), long_task.info().attempt) == ([1, "1"], 1)
 
         peer.terminate()
-        assert (systemd.recv(100), processes.wait("a", START_TIMEOUT_S)) == (b"STOPPING=1", 0)
+        assert [systemd.recv(100) for _ in range(3)] == [b"STATUS=", b"STATUS=", b"STOPPING=1"]
+        assert processes.wait("a", START_TIMEOUT_S) == 0
         lines = processes.read_log("a").splitlines()
     for text, prefix in {"reload_failed": "<3>", "first line": "<4>", "second line": "<4>", " reloaded ": "20"}.items():
         assert {line.startswith(prefix) for line in lines if text in line} == {True}, text
