@@ -46,7 +46,15 @@ from quorate.node.workflows.closures import find_variables
 from quorate.node.workflows.deadlocks import describe_rejected_wait
 from quorate.node.workflows.execution import Execution
 from quorate.node.workflows.external import ExternalPayload, restore_rejection
-from quorate.node.workflows.loop import LAST_SAGA, SAGAS, OpenSaga, PendingCompensation, WorkflowLoop, reject_step
+from quorate.node.workflows.loop import (
+    LAST_MESSAGE,
+    LAST_SAGA,
+    SAGAS,
+    OpenSaga,
+    PendingCompensation,
+    WorkflowLoop,
+    reject_step,
+)
 from quorate.node.workflows.nondeterminism import describe_changing_call
 from quorate.node.workflows.races import Race, listening
 from quorate.node.workflows.random_values import RandomStream
@@ -993,8 +1001,11 @@ class Body:
         return self._read_signal(signal, found[0])
 
     def _read_signal(self, signal: SignalDefinition, value: Any) -> Any:
-        for saga in SAGAS.get():
+        sagas = SAGAS.get()
+        for saga in sagas:
             saga.block.messages.append((self.replay.calls.request_count, signal.name))
+        if not sagas:
+            LAST_MESSAGE.set(signal.name)
         return signal._receive(self, self.replay.messages.take(signal.name), value)
 
     def reply(self, position: int, converter: Converter, value: Any) -> None:
@@ -1108,6 +1119,7 @@ class Body:
         enclosing = SAGAS.get()
         outer_block = enclosing[-1].block if enclosing else None
         block = self.replay.sagas.enter(LAST_SAGA.get(), outer_block, self.replay.calls.request_count)
+        block.started_by = LAST_MESSAGE.get()
         saga = OpenSaga([], block, {}, {}, find_source_line())
         SAGAS.set((*enclosing, saga))
         LAST_SAGA.set(f"in {block.key}")

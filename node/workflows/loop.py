@@ -65,6 +65,8 @@ SAGAS = contextvars.ContextVar[tuple[OpenSaga, ...]]("quorate_sagas", default=()
 """The sagas around the running code, outermost first. A branch inherits those of its creator."""
 LAST_SAGA = contextvars.ContextVar[str]("quorate_last_saga", default="")
 """Names the saga that the running branch, or its creator, has last entered or left. See `Sagas.enter`."""
+LAST_MESSAGE = contextvars.ContextVar[str]("quorate_last_message", default="")
+"""The name of the signal or update that the running branch, or its creator, has last read outside any saga."""
 
 log = logging.getLogger("quorate.worker")
 

@@ -45,6 +45,8 @@ class SagaBlock:
     """This includes the timers and the compensations."""
     messages: list[tuple[int, str]] = field(default_factory=list)
     """The request count at which the block has read each signal or update, and its name."""
+    started_by: str = ""
+    """The name of the message that the code has last read before the block, outside any saga."""
     failed_at: int = 0
     """The request count before the first compensation."""
 
@@ -244,6 +246,7 @@ def _list_kept(block: SagaBlock, run: FailedRun, discarded: Set[Call]) -> list[s
     later = list(itertools.dropwhile(lambda call: not run.is_undone(call), block.calls))
     successful = [call for call in later if call.id in run.may_have_effect and call not in discarded]
     discarded_ids = {call.id for call in discarded}
-    arrivals = [(count, name) for count, name, child in run.arrivals if child not in discarded_ids]
+    # A workflow that runs a saga for each message receives further ones meanwhile, which confirm nothing.
+    arrivals = [each[:2] for each in run.arrivals if each.name != block.started_by and each.child not in discarded_ids]
     messages = [name for count, name in (*block.messages, *arrivals) if later and count >= later[0].number]
     return [call.record.name for call in skipped + successful] + messages
