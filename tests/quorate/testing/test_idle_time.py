@@ -315,14 +315,14 @@ def skewed_follower(cluster: Cluster, seconds: float) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("wait", "longest_s"), SCENARIOS, ids=[wait.__name__ for wait, _ in SCENARIOS])
-def test_long_timer_fires_on_time_and_costs_at_most_three_times_a_short_one(wait: Scenario, longest_s: float) -> None:
+def test_long_timer_fires_on_time_and_costs_at_most_four_times_a_short_one(wait: Scenario, longest_s: float) -> None:
     steps = []
     for seconds in (1.0, longest_s):
         with started_cluster() as cluster:
             wait(cluster, seconds)
             cluster.check()
             steps.append(steps_of(cluster))
-    assert steps[1] <= 3 * steps[0]
+    assert steps[1] <= 4 * steps[0]  # A long wait includes the log entries that expire the history.
 
 
 def test_barrier_times_out_after_simulating_only_its_last_long_poll() -> None:
@@ -361,7 +361,8 @@ def test_daily_schedule_fires_once_a_day_across_daylight_saving(cluster: Cluster
     with started_cluster() as every_second:
         every_second.schedules.set("report", "every 1s", clock.request())
         every_second.run(30)
-        assert steps_of(cluster) <= 3 * steps_of(every_second)
+        # Only the daily schedule runs long enough to need log entries that expire its history.
+        assert steps_of(cluster) <= 4 * steps_of(every_second)
 
 
 @pytest.mark.quorate(start=datetime(2030, 1, 2, tzinfo=UTC))
