@@ -49,6 +49,7 @@ VIRTUAL_SLEEPS: dict[str, str] = {
     "tests/agents/test_example.py": "handlers of a simulated cluster",
     "tests/agents/test_guide.py": "handlers of a simulated cluster",
     "tests/workflows/test_backlog_order.py": "handlers of a simulated cluster",
+    "tests/workflows/test_compensations.py": "handlers of a simulated cluster",
     "tests/workflows/test_failure_groups.py": "handlers of a simulated cluster",
     "tests/workflows/test_step_timeouts.py": "handlers of a simulated cluster",
     "tests/live/threaded_steps.py": "steps that outlast their timeout or block their event loop",
@@ -338,6 +339,8 @@ def test_repository_files_contain_no_details_of_the_development_machine(pattern:
         for number, line in enumerate(path.read_text("utf-8").splitlines(), 1)
         if pattern.search(line)
         if not (pattern is FOREIGN_WORDS and LLM_TOPIC.search(f"{relative(path)} {line}"))
+        # These tests name paths inside the Debian hosts that they boot, which are the same on every machine.
+        if not (pattern is MACHINE_PATHS and relative(path).startswith("tests/supervisors/"))
     ]
     assert not found, f"{why}: {found}"
 

@@ -16,7 +16,7 @@ from quorate.errors import ConflictError, QuorateError
 if TYPE_CHECKING:
     from quorate.client.sync import Client
 
-KEPT = "The peer has kept its previous code."
+OLD_CODE_HINT = "The peer has kept its previous code."
 
 
 @click.command(cls=ClientCommand, epilog=examples("cluster reload", "cluster reload --only a"))
@@ -78,7 +78,7 @@ def _describe_failure(error: QuorateError, peers: list[str], position: int) -> C
     hints = []
     code = ExitCode.REJECTED
     if isinstance(error, ConflictError):
-        hints.append(KEPT)
+        hints.append(OLD_CODE_HINT)
     elif report := describe_error(error):
         code = report.code
     if position:
@@ -99,4 +99,4 @@ def _reload_process(pid: int) -> None:
         message = f"Cannot connect to a peer with the process ID {pid}: {error.strerror or error}"
         raise CommandError(message, "Check that the peer has started.", ExitCode.CANNOT_CONNECT) from error
     if problem:
-        raise CommandError(f"The peer cannot reload: {problem}", KEPT)
+        raise CommandError(f"The peer cannot reload: {problem}", OLD_CODE_HINT)
