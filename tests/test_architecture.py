@@ -12,6 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from quorate.scheduling.model.runtime import TaskRuntime
+from quorate.scheduling.model.task import Task
+
 ROOT = Path(__file__).resolve().parent.parent
 LAYERS = ("node", "consensus", "scheduling", "netsim")
 PRODUCT = (*LAYERS, "quorate")
@@ -115,6 +118,23 @@ UNBOUNDED_QUEUES = {"Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"}
 BOUNDED_BEFORE: dict[str, str] = {
     "node/disk/directory.py": "one batch in flight",
     "node/history/store.py": "one batch in flight, the rest counted by `backlog()`; a reader per thread",
+}
+
+# The fields of `Task` and `TaskRuntime` that only `consensus/fsm/lifecycle` assigns.
+LIFECYCLE_FIELDS = {"state", "reason", "runtime", "due_ms", "due_by_age", "not_before_ms", "deadline_ms", "delay"}
+LIFECYCLE_FIELDS |= {"limits", "is_cancelling", "stalled_age", "ready_stamp", "ready_elapsed", "started_stamp"}
+LIFECYCLE_FIELDS |= {"ended_stamp"}
+LIFECYCLE_CALLS = re.compile(r"\b(store\.(leave|enter|timers\.adjust\w*)|setattr)$")
+OUTSIDE_LIFECYCLE = {
+    # Fields of other records that have the same names.
+    *("attempts: record.state", "barriers: generation.state", "barriers: leaving.state", "breakers: breaker.state"),
+    *("rollouts: rollout.state", "sessions: session.state", "updates: .state", "votes: vote.state"),
+    *("machine: self.limits", "store: self.limits", "outcomes: self.reason"),
+    # Copies of a `NewTask`.
+    *("deadlines: call.deadline_ms", "signals: request.deadline_ms"),
+    *("schedules: spec.task.deadline_ms", "schedules: spec.task.not_before_ms"),
+    "indexes: task.runtime",  # `runtime_of` allocates an empty record.
+    "snapshot: self.store.enter",  # A restore rebuilds the indexes.
 }
 
 
@@ -229,6 +249,26 @@ def test_state_machine_does_not_use_repr() -> None:
         or (isinstance(node, ast.Name) and node.id == "repr")
     ]
     assert not found, f"use `quoted`: {found}"
+
+
+def lifecycle_writes(path: Path) -> Iterator[str]:
+    """Yield the assignments and replacements of `LIFECYCLE_FIELDS`, and the `LIFECYCLE_CALLS`."""
+    for node in nodes(path):
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store) and node.attr in LIFECYCLE_FIELDS:
+            yield dotted_name(node)
+    for name, call in calls(path):
+        if LIFECYCLE_CALLS.search(name):
+            yield name
+        elif name.rpartition(".")[2] == "replace":
+            fields = LIFECYCLE_FIELDS.intersection(keyword.arg for keyword in call.keywords)
+            yield from (f"{dotted_name(call.args[0])}.{field}" for field in fields)
+
+
+def test_only_the_lifecycle_package_assigns_the_state_and_timers_of_a_task() -> None:
+    assert {*Task.__struct_fields__, *TaskRuntime.__struct_fields__} >= LIFECYCLE_FIELDS
+    paths = [path for path in code_files("consensus/fsm", "scheduling/model") if path.parent.name != "lifecycle"]
+    found = {f"{path.stem}: {write}" for path in paths for write in lifecycle_writes(path)}
+    assert found == OUTSIDE_LIFECYCLE, "call a function of `lifecycle/transitions.py` or `lifecycle/timers.py`"
 
 
 @pytest.mark.slow

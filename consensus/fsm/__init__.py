@@ -5,7 +5,7 @@ Each of these packages uses only those above it:
 - `records` defines what is stored, and `store` holds the tables and their indexes.
 - `history`, `coordination` and `resources` have the rules for ended tasks, for locks and barriers, and for such things
   as key-value entries, quotas and rollouts.
-- `lifecycle` has the state transitions of a task.
+- `lifecycle` has the state transitions and the timers of a task.
 - `workflows` has the rules for journals, signals and suspended workflows.
 - `tasks` submits, claims, finishes, retries and schedules tasks, including workflows.
 - `reconciliation` applies the results of minority partitions.
@@ -15,7 +15,8 @@ The rules follow these conventions:
 
 - Before it changes a record, code calls its table's `touch`, so that the state hash and a snapshot in progress notice
   the change. If the change concerns an indexed field, it uses `edit` instead.
-- A task leaves the indexes of its state with `Store.leave`, and joins those of the next one with `Store.enter`.
+- Only `lifecycle` assigns the state, the reason and the timers of a task, and it updates the indexes too. Other code
+  uses `Store.reorder` to change what decides a task's place in the ready queue.
 - An `adjust` or `_index` method adds a record if `change` is 1, and removes it if `change` is -1.
 - The state machine cannot read the history. The proposer of a command searches it and sends what it has found, and
   `Store.check_lookup` rejects the command if that search was too early.

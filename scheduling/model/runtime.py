@@ -104,8 +104,7 @@ class QueuePosition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, f
 class TimeLimits(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, forbid_unknown_fields=True):
     """The times at which an unfinished task fails or expires.
 
-    Invariant: the state machine's timers are derived from these fields, so they change only in
-    `TaskTimers.edit_limits`, or while the task is not among the unfinished ones.
+    Invariant: the state machine's timers are derived from these fields, so only its `lifecycle` package changes them.
     """
 
     total_due: Instant = 0
@@ -125,9 +124,6 @@ class TimeLimits(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, forb
 
     def without_expiry(self) -> "TimeLimits":
         return replace(self, expires_at_ms=0, expires_at_age=0)
-
-    def without_total_timeout(self) -> "TimeLimits":
-        return replace(self, total_due=0)
 
 
 class StartDelay(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, forbid_unknown_fields=True):

@@ -1,53 +1,57 @@
 """Task state transitions, and the fencing token check for commands sent on behalf of an attempt.
 
-`tasks/endings.py` has the transitions to a terminal state, and `workflows/runs.py` chooses the state of a workflow that
-suspends. `tasks/leases.py` requeues a task that was wrongly suspected of crashing peers, and
-`reconciliation/adoption.py` applies results from a minority partition.
+The packages above decide which transition applies, and call one function of this module.
 
 Invariants:
-- Each transition is allowed by `scheduling.model.lifecycle`, appends one event to the task's timeline and emits one
-  `TaskEvent`.
+- A transition is complete. It marks the task as changed, frees what its running attempt holds, moves the task between
+  the indexes, appends one event to its timeline and emits one `TaskEvent`. `kind` and `detail` describe that event.
+  Only `end` and `reinstate` leave a part of this to their callers.
 - An attempt can commit an outcome or save a checkpoint only while it is the task's running attempt. After a
   cancellation, timeout or lease expiry, its commands are rejected with `stale_fence`.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import msgspec
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history import archive
+from quorate.consensus.fsm.lifecycle import timers
 from quorate.consensus.fsm.lifecycle.checkpoint_retention import describe_resume_point
 from quorate.consensus.fsm.lifecycle.peer_failures import record_recovery
 from quorate.consensus.fsm.records.coordination import attempt_lease
-from quorate.consensus.fsm.records.core import StoppingAttempt
+from quorate.consensus.fsm.records.core import PeerSession, StoppingAttempt
 from quorate.consensus.fsm.resources.breakers import end_probe, start_probe
 from quorate.consensus.fsm.resources.priority import find_overtaken, update_boost
 from quorate.consensus.fsm.resources.rollouts import assign_variants
 from quorate.consensus.fsm.store.indexes import runtime_of
-from quorate.consensus.fsm.store.store import (
-    BLOCKED,
-    HELD,
-    READY,
-    RUNNING,
-    SCHEDULED,
-    Store,
-)
+from quorate.consensus.fsm.store.store import BLOCKED, HELD, READY, RUNNING, SCHEDULED, Store
 from quorate.consensus.fsm.store.tables import encode
 from quorate.consensus.protocol.commands import Rejection
 from quorate.consensus.protocol.commands.entry import AttemptCommand
+from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.messages import Detail, truncate
-from quorate.scheduling.model.lifecycle import RETRIED_HOLDS, RETRYING
+from quorate.scheduling.model.lifecycle import RETRIED_HOLDS
+from quorate.scheduling.model.runtime import FailureHandlerRun, TaskRuntime
 from quorate.scheduling.model.task import (
     MAX_TIMELINE_EVENTS,
+    NewTask,
+    State,
     Task,
     TaskId,
     TimelineEvent,
     unique_key_of,
 )
+from quorate.scheduling.model.task_fields import copy_runtime_for_retry
 from quorate.scheduling.policy.priority import is_promotion_turn
 
 DETAIL_CHARS = 200
 NEEDS_INTERVENTION = "needs_intervention"
 """The `reason` of a task that a recovery strategy has held for an operator."""
+QUARANTINED = "quarantined"
+"""The `reason` of a task that is held because it is suspected of crashing peers."""
 CUSTOM_EVENT = "event"
 """Event kind of the custom events that handlers emit."""
 
@@ -86,10 +90,23 @@ def record_event(store: Store, task: Task, kind: str, detail: Detail = "") -> No
     )
 
 
-def enqueue(store: Store, task: Task, kind: str) -> None:
-    """Move a task to `blocked`, `scheduled` or `ready`, according to its dependencies and start time.
+def admit(store: Store, task: Task, kind: str, *, is_held: bool = False) -> None:
+    """Add a new or retried task to the unfinished tasks, and start its total timeout."""
+    if task.options is not None:
+        timers.start_total_timeout(store, task)
+    archive.drop_copy(store, task.id)  # The ID may have belonged to a task that has left the history.
+    store.tasks.put(task)
+    store.attach(task)
+    if is_held:
+        task.state = HELD
+        _enter(store, task, kind, "held")
+    else:
+        _enqueue(store, task, kind)
 
-    `kind` names the timeline event. The caller must have removed the task from the indexes of its previous state.
+
+def _enqueue(store: Store, task: Task, kind: str) -> None:
+    """Make a task that has left its state `blocked`, `scheduled` or `ready`, by its dependencies and start time.
+
     A delay sets `not_before_ms` too, so that field is 0 only if the task has neither a delay nor a start time.
     """
     if task.pending_dependencies:
@@ -120,8 +137,6 @@ def _mark_ready(store: Store, task: Task) -> None:
     Its wait in the queue begins now. Its *boost* moves it ahead because of its dependents, deadline and failures.
     """
     task.state = READY
-    task.due_ms = 0
-    task.due_by_age = False
     task.ready_stamp = store.now.stamp
     task.ready_elapsed = store.now.elapsed
     if task.runtime is not None:
@@ -130,39 +145,66 @@ def _mark_ready(store: Store, task: Task) -> None:
     update_boost(store, task)
 
 
-def submit_held(store: Store, task: Task) -> None:
-    """Put a new task into the `held` state, as its submitter or an outbox requested."""
-    task.state = HELD
-    store.enter(task)
-    record_event(store, task, "submitted", "held")
-
-
 def unblock(store: Store, task: Task) -> None:
     """Unblock a task whose dependencies have all ended."""
-    store.tasks.touch(task.id)
-    store.leave(task)
-    enqueue(store, task, "scheduled" if _pending_start(store, task) else "ready")
+    _leave(store, task)
+    _enqueue(store, task, "scheduled" if _pending_start(store, task) else "ready")
 
 
-def make_ready(store: Store, task: Task, *, by_timer: bool = False) -> None:
-    """Move a scheduled task that is due, or a workflow that can continue, to the ready queue.
+def release(store: Store, task: Task, not_before_ms: int | None) -> None:
+    """Queue a held or stalled task at an operator's request. A start time replaces any earlier one or any delay."""
+    _leave(store, task)
+    timers.end_stall(store, task)
+    task.peer_failures = 0  # A quarantined task would otherwise be held again after a single further crash.
+    if task.reason == NEEDS_INTERVENTION:
+        # The task was held instead of failed, so it needs new retries and a new total timeout.
+        task.failures = 0
+        timers.restart_total_timeout(store, task)
+    if not_before_ms is not None:
+        task.not_before_ms = not_before_ms
+        if task.runtime is not None:
+            task.runtime.delay = replace(task.runtime.delay, until_age=0)
+    _enqueue(store, task, "made_ready")
+    store.throttle_index.suspect(task.id)  # Its new wait may complete a deadlock.
+
+
+@contextmanager
+def debounce(store: Store, task: Task, new: NewTask) -> Iterator[None]:
+    """Let the caller copy a later submission into a waiting task, and then restart its timers and queue it again.
+
+    The task is in no index during the block, so any field may change.
+    """
+    _leave(store, task)
+    store.detach(task)
+    yield
+    timers.apply_submission(store, task, new)
+    timers.start_total_timeout(store, task)
+    store.attach(task)
+    if task.state is READY and runtime_of(task).delay.until_age <= store.age:
+        # The task keeps its place in the queue, or else steady submissions would keep it behind a backlog forever.
+        update_boost(store, task)  # A deadline can move a task ahead in its queue, and the deadline may have changed.
+        _enter(store, task, "debounced", "")
+    else:
+        _enqueue(store, task, "debounced")
+
+
+def make_ready(store: Store, task: Task, kind: str = "ready", detail: Detail = "", *, by_timer: bool = False) -> None:
+    """Put a task that is due, or a workflow that can continue, in the ready queue. Its wait there begins now.
 
     `by_timer` says that a timer has made the task due. A workflow records this, because a peer takes only a limited
     number of the workflows that timers have woken, so that they leave room for other tasks.
     """
-    store.tasks.touch(task.id)
-    store.leave(task)
+    _leave(store, task)
     _mark_ready(store, task)
     if by_timer and task.runtime is not None and task.runtime.has_journal:
         task.runtime.position = replace(task.runtime.position, is_woken_by_timer=True)
     # A stalled task keeps its reason while it is tried again, so that operators still see it.
     if task.reason not in RETRIED_HOLDS:
         task.reason = ""
-    store.enter(task)
-    record_event(store, task, "ready")
+    _enter(store, task, kind, detail)
 
 
-def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
+def start(store: Store, task: Task, session: PeerSession) -> None:
     """Start a new attempt of a ready task on a peer, with a new fencing token."""
     now = store.now
     store.tasks.touch(task.id)
@@ -171,7 +213,7 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     # Count the start against the task's throttle, and remove its expiry time, which only limits the first wait.
     if task.options is not None:
         store.throttle_index.start(task, now.elapsed)
-        store.timers.stop_expiry(task)
+        timers.stop_expiry(store, task)
     now.fence += 1
     # One in `PROMOTION_INTERVAL` starts moves the task that has been overtaken for longest to the front of its queue,
     # so that low priorities do not starve. The fencing token serves as the counter.
@@ -180,8 +222,8 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
     store.leave(task)
     task.state = RUNNING
     task.reason = ""
-    task.peer = peer
-    task.incarnation = incarnation
+    task.peer = session.peer
+    task.incarnation = session.incarnation
     task.attempt = task.started_attempts + 1
     task.fence = now.fence
     task.started_stamp = now.stamp
@@ -192,7 +234,8 @@ def start(store: Store, task: Task, peer: str, incarnation: int) -> None:
 
     if overtaken is not None:
         _promote(store, overtaken)
-    adjust_running(store, peer, 1)
+    store.sessions.touch(session.peer)
+    session.running += 1
     # Every start passes here, so each optional feature is skipped without a call while it is unused.
     if store.breaker_index.tripped:
         start_probe(store, task)
@@ -210,7 +253,7 @@ def _promote(store: Store, task: Task) -> None:
         runtime.position = replace(runtime.position, is_promoted=True)
 
 
-def adjust_running(store: Store, peer: str, change: int) -> None:
+def _adjust_running(store: Store, peer: str, change: int) -> None:
     """Add `change` to a peer's count of running attempts."""
     session = store.sessions.records.get(peer)
     if session is not None:
@@ -245,84 +288,158 @@ def keep_until_stopped(store: Store, task: Task, *, needs_stack: bool) -> None:
     store.stopping.put(attempt)
 
 
-def stop(store: Store, task: Task) -> None:
-    """Prepare a task for a state change by removing it from the indexes of its current state.
+def requeue(store: Store, task: Task, kind: str, detail: Detail) -> None:
+    """Put a running or quarantined task back in the ready queue, at the position that it had before it started."""
+    _leave(store, task)
+    task.state = READY
+    task.reason = ""
+    _enter(store, task, kind, detail)
+
+
+def withdraw(store: Store, task: Task, detail: Detail) -> None:
+    """Requeue a claimed task whose attempt has never begun, and refund that start to its throttle."""
+    store.throttle_index.refund_start(task)
+    requeue(store, task, "withdrawn", detail)
+    task.started_stamp = 0  # This marks the attempt as never started, so the next one reuses its number.
+
+
+def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: Detail, *, reason: str = "") -> None:
+    """End a task's attempt, and schedule another one after `delay_ms` of the cluster's age."""
+    _leave(store, task)
+    task.state = SCHEDULED
+    task.reason = reason
+    task.due_ms = store.age + delay_ms
+    task.due_by_age = True
+    _enter(store, task, kind, detail)
+
+
+def block(store: Store, task: Task, kind: str, detail: Detail) -> None:
+    """End the attempt of a workflow that only an event can wake."""
+    _leave(store, task)
+    task.state = BLOCKED
+    _enter(store, task, kind, detail)
+    store.throttle_index.suspect(task.id)  # Its new wait may complete a deadlock.
+
+
+def hold(store: Store, task: Task, kind: str, detail: Detail, *, reason: str) -> None:
+    """Hold an unfinished task until an operator releases it."""
+    _leave(store, task)
+    task.state = HELD
+    task.reason = reason
+    _enter(store, task, kind, detail)
+
+
+@contextmanager
+def start_failure_handler(store: Store, task: Task, detail: Detail) -> Iterator[None]:
+    """Queue a failed task to run its failure handler, ignoring the task's dependencies, total timeout and expiry.
+
+    The block runs before the task becomes ready, and sees the failure handler as its current handler.
+    """
+    _leave(store, task)
+    timers.stop_total_timeout(store, task)
+    timers.stop_expiry(store, task)
+    runtime_of(task).failure_handler = FailureHandlerRun(is_active=True)
+    task.failures = 0  # From here on, this counts the failures of the failure handler.
+    task.pending_dependencies = 0
+    yield
+    _mark_ready(store, task)
+    task.reason = ""
+    _enter(store, task, "failing", detail)
+
+
+def end(store: Store, task: Task, state: State, reason: str) -> None:
+    """Give an unfinished task a terminal state. `tasks/endings.py` then records the event and removes the task."""
+    _leave(store, task)
+    task.state = state
+    task.reason = reason
+    task.ended_stamp = store.now.stamp
+
+
+def reinstate(store: Store, task: Task, ended: Task) -> None:
+    """Add `task`, the new record of `ended`, to the unfinished tasks without an event, for `start_offline`."""
+    if ended.runtime is not None:
+        task.runtime = _copy_runtime(ended.runtime)
+    task.state = HELD  # Keep the task out of the ready queue.
+    store.tasks.put(task)
+    store.attach(task)
+    store.enter(task)
+
+
+def start_offline(store: Store, task: Task, offline_result: OfflineResult, detail: Detail) -> None:
+    """Make the attempt from a minority partition the running attempt of its task, in place of any other."""
+    # The handler of a replaced attempt may still run, so it keeps its locks and resources until it has stopped.
+    keep_until_stopped(store, task, needs_stack=False)
+    _leave(store, task)
+    timers.stop_expiry(store, task)
+    if task.is_in_failure_handler:
+        # The uploaded attempt has run the task's own handler, which may have another throttle.
+        store.throttle_index.adjust(task, -1)
+        old = runtime_of(task)
+        task.runtime = _copy_runtime(old)
+        task.runtime.held_throttle = old.held_throttle  # The task has not ended, so it is still indexed as a holder.
+        store.throttle_index.adjust(task, 1)
+    now = store.now
+    now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
+    # If the first attempt has a fencing token, it started before the network partition and is already counted.
+    uncounted_attempts = offline_result.attempts - 1 if offline_result.fence else offline_result.attempts
+    # `started_attempts` omits a withdrawn claim, so the sum can be below `task.attempt`, which must never decrease.
+    task.attempt = max(task.attempt, task.started_attempts + uncounted_attempts)
+    task.delegated = False
+    task.failures += offline_result.attempts - 1  # All attempts before the last one have failed.
+    task.state = RUNNING
+    task.reason = ""
+    # The attempt has already run, so the task waits for no dependency, and the attempt belongs to no current process
+    # (incarnation) of its peer.
+    task.pending_dependencies = 0
+    task.peer = offline_result.peer
+    task.incarnation = 0
+    task.fence = now.fence
+    task.started_stamp = offline_result.started_stamp
+    # A stamp of 0 would mean that the attempt did not run in a minority partition.
+    runtime_of(task).island_stamp = max(1, offline_result.ended_stamp)
+    store.enter(task)
+    _adjust_running(store, task.peer, 1)
+    record_event(store, task, "reconciled", detail)
+
+
+def _copy_runtime(old: TaskRuntime) -> TaskRuntime:
+    """Return the runtime state of a task whose failure or other outcome an offline attempt replaces.
+
+    That attempt is not a manual retry, so the time limits run on, and a workflow has still received the failure.
+    """
+    runtime = copy_runtime_for_retry(old)
+    runtime.limits = old.limits.without_expiry()
+    runtime.failed_while_awaited = old.failed_while_awaited
+    return runtime
+
+
+def _leave(store: Store, task: Task) -> None:
+    """Begin a transition: mark a task as changed, and remove it from the indexes and the timer of its current state.
 
     If the task is running, this also frees its worker slot, ends its probe of a circuit breaker, and discards the tasks
     that the attempt has staged in batches, unless they are already committed. Housekeeping then releases the attempt's
     locks, unless `keep_until_stopped` was called first.
-
-    The caller must set the new state and index the task again, or end it. `task.peer` is not cleared, because the next
-    timeline event still records it.
     """
     store.tasks.touch(task.id)
     store.leave(task)
     if task.state is RUNNING:
-        adjust_running(store, task.peer, -1)
+        _adjust_running(store, task.peer, -1)
         if store.staging.attempts.records:
             store.staging.decide(task.id, "discarded")
         if store.breaker_index.tripped:
             end_probe(store, task)
         if (store.leases.requests or store.leases.keys) and task.id not in store.stopping.records:
             store.leases.orphan(attempt_lease(task))  # Housekeeping releases the attempt's locks and leased keys.
-    elif task.state is SCHEDULED:
-        task.reason = ""  # A reason such as `retrying` describes only the wait that ends now.
     task.due_ms = 0
     task.due_by_age = False
 
 
-def _leave_peer(store: Store, task: Task, kind: str, detail: Detail) -> None:
-    """Index a task in its new state, and clear its peer once the timeline event has recorded it."""
+def _enter(store: Store, task: Task, kind: str, detail: Detail) -> None:
+    """Complete a transition to a waiting state. The task's peer is cleared once the event has recorded it."""
     store.enter(task)
     record_event(store, task, kind, detail)
     task.peer = ""
     task.incarnation = 0
-
-
-def requeue(store: Store, task: Task, kind: str, detail: Detail) -> None:
-    """Put a running task back in the ready queue, at the position that it had before it started."""
-    stop(store, task)
-    task.state = READY
-    _leave_peer(store, task, kind, detail)
-
-
-def quarantine(store: Store, task: Task, detail: Detail) -> None:
-    """Hold a running task that is suspected of crashing peers."""
-    stop(store, task)
-    task.state = HELD
-    task.reason = "quarantined"
-    _leave_peer(store, task, "quarantined", detail)
-
-
-def reschedule(store: Store, task: Task, delay_ms: int, kind: str, detail: Detail) -> None:
-    """Take a task from its peer, and schedule another attempt after `delay_ms`.
-
-    `kind` and `detail` describe the timeline event. `kind` is `retrying`, `snoozed` or, if a peer was lost, `requeued`.
-    """
-    stop(store, task)
-    mark_delayed(task, store.age + delay_ms)
-    task.reason = "" if kind == "snoozed" else RETRYING
-    _leave_peer(store, task, kind, detail)
-
-
-def park(store: Store, task: Task, detail: Detail) -> None:
-    """Hold an unfinished task until an operator intervenes."""
-    stop(store, task)
-    task.state = HELD
-    task.reason = NEEDS_INTERVENTION
-    _leave_peer(store, task, "parked", detail)
-
-
-def end_attempt(store: Store, task: Task, kind: str, detail: Detail) -> None:
-    """Index a task in its new state, record the event `kind` and clear the task's peer.
-
-    This is the last step when a workflow suspends or restarts, or when a task moves on to its failure handler. The
-    caller must have called `stop` and set `task.state`. Unlike with `requeue`, a task that is now ready counts as
-    having become ready at this moment.
-    """
-    if task.state is READY:
-        _mark_ready(store, task)
-    _leave_peer(store, task, kind, detail)
 
 
 def live_task(store: Store, task: TaskId) -> Task:
@@ -353,10 +470,3 @@ def check_fence(store: Store, command: AttemptCommand) -> Task:
     if task is None or task.state is not RUNNING or task.fence != command.fence:
         raise Rejection("stale_fence", field="fence", fence=command.fence, task=command.task)
     return task
-
-
-def mark_delayed(task: Task, until_age: int) -> None:
-    """Make a task `scheduled` until an age of the cluster. The caller must have called `stop`, and must index it."""
-    task.state = SCHEDULED
-    task.due_ms = until_age
-    task.due_by_age = True

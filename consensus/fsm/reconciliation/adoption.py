@@ -8,7 +8,6 @@ still running the task, that peer's fencing token becomes stale.
 import msgspec
 
 from quorate.consensus.fsm.lifecycle import transitions
-from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import RUNNING, Store
 from quorate.consensus.fsm.tasks import attempts, effects, failures
 from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission, revive_task
@@ -17,9 +16,7 @@ from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.messages import Message, coded
 from quorate.scheduling.model.hlc import format_rfc3339, wall_ms_of
-from quorate.scheduling.model.runtime import TaskRuntime
-from quorate.scheduling.model.task import NewTask, State, Task
-from quorate.scheduling.model.task_fields import copy_runtime_for_retry
+from quorate.scheduling.model.task import NewTask, Task
 
 
 def outcome_of(offline_result: OfflineResult) -> SetResult | SetError | None:
@@ -64,7 +61,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
         # ignored, because the calling command may already have changed the state, and so cannot be rejected any more.
         rejection_of(attempts.finish, store, Finish(task.id, task.fence, offline_result.ops))
         return
-    _begin(store, task, offline_result)
+    transitions.start_offline(store, task, offline_result, _describe_end(offline_result.ended_stamp))
     # `commit` applies the staged effects, or returns the error with which the attempt fails. It raises only if the
     # peer's search of its history for the keys and dependencies of the staged tasks is outdated.
     try:
@@ -78,7 +75,7 @@ def adopt(store: Store, task: Task, offline_result: OfflineResult) -> None:
     else:
         failures.fail_attempt(store, task, outcome.error, outcome.retry_ms, outcome.plan)
     if task.runtime is not None and task.id in store.tasks.records:
-        # The task is still unfinished, so undo the mark with which `_begin` recorded its outcome as an offline result.
+        # The task is still unfinished, so undo the mark that records its outcome as an offline result.
         task.runtime.island_stamp = 0
 
 
@@ -98,61 +95,8 @@ def revive(store: Store, ended: Task) -> Task:
     which records the partition's attempt.
     """
     task = revive_task(store, ended)
-    if ended.runtime is not None:
-        task.runtime = _copy_runtime(ended.runtime)
-    task.state = State.HELD  # Keep the task out of the ready queue.
-    store.tasks.put(task)
-    store.attach(task)
-    store.enter(task)
+    transitions.reinstate(store, task, ended)
     return task
-
-
-def _copy_runtime(old: TaskRuntime) -> TaskRuntime:
-    """Return the runtime state of a task whose failure or other outcome an offline attempt replaces.
-
-    That attempt is not a manual retry, so the time limits run on, and a workflow has still received the failure.
-    """
-    runtime = copy_runtime_for_retry(old)
-    runtime.limits = old.limits.without_expiry()
-    runtime.failed_while_awaited = old.failed_while_awaited
-    return runtime
-
-
-def _begin(store: Store, task: Task, offline_result: OfflineResult) -> None:
-    """Make the attempt from a minority partition the running attempt of its task, in place of any other."""
-    # The handler of a replaced attempt may still run, so it keeps its locks and resources until it has stopped.
-    transitions.keep_until_stopped(store, task, needs_stack=False)
-    transitions.stop(store, task)
-    store.timers.stop_expiry(task)
-    if task.is_in_failure_handler:
-        # The uploaded attempt has run the task's own handler, which may have another throttle.
-        store.throttle_index.adjust(task, -1)
-        old = runtime_of(task)
-        task.runtime = _copy_runtime(old)
-        task.runtime.held_throttle = old.held_throttle  # The task has not ended, so it is still indexed as a holder.
-        store.throttle_index.adjust(task, 1)
-    now = store.now
-    now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.
-    # If the first attempt has a fencing token, it started before the network partition and is already counted.
-    uncounted_attempts = offline_result.attempts - 1 if offline_result.fence else offline_result.attempts
-    # `started_attempts` omits a withdrawn claim, so the sum can be below `task.attempt`, which must never decrease.
-    task.attempt = max(task.attempt, task.started_attempts + uncounted_attempts)
-    task.delegated = False
-    task.failures += offline_result.attempts - 1  # All attempts before the last one have failed.
-    task.state = RUNNING
-    task.reason = ""
-    # The attempt has already run, so the task waits for no dependency, and the attempt belongs to no current process
-    # (incarnation) of its peer.
-    task.pending_dependencies = 0
-    task.peer = offline_result.peer
-    task.incarnation = 0
-    task.fence = now.fence
-    task.started_stamp = offline_result.started_stamp
-    # A stamp of 0 would mean that the attempt did not run in a minority partition.
-    runtime_of(task).island_stamp = max(1, offline_result.ended_stamp)
-    store.enter(task)
-    transitions.adjust_running(store, task.peer, 1)
-    transitions.record_event(store, task, "reconciled", _describe_end(offline_result.ended_stamp))
 
 
 def _describe_end(stamp: int) -> Message:

@@ -11,8 +11,7 @@ Invariants:
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
@@ -97,22 +96,6 @@ class TaskTimers:
             self.relative_expiries.adjust(with_seq(limits.expires_at_age, task.seq), change)
         elif limits.expires_at_ms:
             self.expiries.adjust(with_seq(limits.expires_at_ms, task.seq), change)
-
-    @contextmanager
-    def edit_limits(self, task: Task) -> Iterator[TaskRuntime]:
-        """Let the caller change a task's deadline, total timeout or expiry."""
-        self.adjust_limits(task, -1)
-        yield runtime_of(task)
-        self.adjust_limits(task, 1)
-
-    def stop_expiry(self, task: Task) -> None:
-        """Remove the expiry time of a task that starts, because only a task that has never started can expire.
-
-        This changes `task` in place, so the caller must have announced the change with `store.tasks.touch`.
-        """
-        if task.runtime is not None and task.runtime.limits.expires_at_ms:
-            with self.edit_limits(task) as runtime:
-                runtime.limits = runtime.limits.without_expiry()
 
 
 Key = tuple[str, str]

@@ -13,7 +13,6 @@ from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.resources.priority import pass_priority_to_children, propagate_urgency, update_boost
 from quorate.consensus.fsm.store.store import CANCELLED, Store
 from quorate.consensus.fsm.tasks import effects, endings, failures
-from quorate.consensus.fsm.tasks.deadlines import restart_total_timeout
 from quorate.consensus.fsm.workflows import journals, runs
 from quorate.consensus.fsm.workflows.unread_signals import decide_inherited
 from quorate.consensus.protocol.commands import (
@@ -134,27 +133,10 @@ def make_ready(store: Store, command: MakeReady) -> None:
     if not is_held(task):
         raise Rejection("not_held.task", task=task.id, state=task.state)
     for child in runs.list_stalled_children(store, task):
-        _end_hold(store, child, MakeReady(child.id))
-    _end_hold(store, task, command)
-
-
-def _end_hold(store: Store, task: Task, command: MakeReady) -> None:
-    """End the hold of one task, and queue it with the start time that the command gives, if any."""
-    store.tasks.touch(task.id)
-    store.leave(task)  # Remove the task from the indexes of its current state.
-    task.peer_failures = 0  # A quarantined task would otherwise be held again after a single further crash.
-    if task.reason == transitions.NEEDS_INTERVENTION:
-        # The task was held instead of failed, so it needs new retries and a new total timeout.
-        task.failures = 0
-        restart_total_timeout(store, task)
-    if command.not_before_ms is not None:
-        task.not_before_ms = command.not_before_ms
-        if task.runtime is not None:
-            task.runtime.delay = replace(task.runtime.delay, until_age=0)  # The new time replaces any delay.
-    # A started workflow gets a journal entry with the choices that the operator has made for it.
-    runs.release(store, task, Released(command.skip, command.accept))
-    transitions.enqueue(store, task, "made_ready")
-    store.throttle_index.suspect(task.id)  # Its new wait may complete a deadlock.
+        runs.record_release(store, child, Released())
+        transitions.release(store, child, not_before_ms=None)
+    runs.record_release(store, task, Released(command.skip, command.accept))
+    transitions.release(store, task, command.not_before_ms)
 
 
 def set_priority(store: Store, command: SetPriority) -> None:

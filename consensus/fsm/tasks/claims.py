@@ -53,7 +53,7 @@ def claim(store: Store, command: Claim) -> Done:
         if session.running >= session.slots or has_expired(store, task) or _is_blocked(store, task, session, version):
             fences.append("")
             continue
-        transitions.start(store, task, session.peer, session.incarnation)
+        transitions.start(store, task, session)
         task.delegated = command.delegated
         if version:
             override_version(store, task, version)
@@ -77,17 +77,14 @@ def _adopt_throttle(store: Store, task: Task, declared: Throttle | None) -> None
         return
     if task.throttle is not None and not task.is_in_failure_handler:
         return  # The throttle with which a task was accepted takes precedence.
-    store.tasks.touch(task.id)
-    # The indexes depend on the throttle, so the task leaves them while that changes.
-    store.leave(task)
-    store.throttle_index.adjust(task, -1)
-    task.options = task.options or TaskOptions()  # The indexes look for a throttle only in tasks with options.
-    runtime_of(task).throttle = declared
-    store.throttle_index.adjust(task, 1)
-    record = journals.find_open(store, task.id)
-    if record is not None and record.has_started:
-        runs.hold_throttle(store, task)
-    store.enter(task)
+    with store.reorder(task):
+        store.throttle_index.adjust(task, -1)
+        task.options = task.options or TaskOptions()  # The indexes look for a throttle only in tasks with options.
+        runtime_of(task).throttle = declared
+        store.throttle_index.adjust(task, 1)
+        record = journals.find_open(store, task.id)
+        if record is not None and record.has_started:
+            runs.hold_throttle(store, task)
 
 
 def _is_blocked(store: Store, task: Task, session: PeerSession, version: str) -> bool:
@@ -108,6 +105,4 @@ def withdraw(store: Store, command: WithdrawClaim) -> None:
     if session is not None and task.delegated:
         store.sessions.touch(session.peer)
         session.missed_claim = True
-    store.throttle_index.refund_start(task)
-    transitions.requeue(store, task, "withdrawn", command.reason)
-    task.started_stamp = 0  # This marks the attempt as never started, so the next one reuses its number.
+    transitions.withdraw(store, task, command.reason)

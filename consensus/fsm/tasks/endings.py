@@ -17,24 +17,23 @@ from quorate.consensus.fsm.store.store import CANCELLED, COMPLETE, FAILED, PENDI
 from quorate.consensus.fsm.workflows import children, closing, runs, signals
 from quorate.consensus.protocol.commands import FinishedDependency
 from quorate.scheduling.messages import Detail
-from quorate.scheduling.model.task import State, Task, TaskError, unique_key_of
+from quorate.scheduling.model.task import Task, TaskError, unique_key_of
 
 
 def succeed(store: Store, task: Task, result: bytes) -> None:
     """End a running task with its result."""
     record_run_time(store, task)
-    transitions.stop(store, task)
+    transitions.end(store, task, SUCCEEDED, "")
     task.result = result
     task.error = None
-    _end(store, task, SUCCEEDED, "")
+    _end(store, task, "")
 
 
 def fail(store: Store, task: Task, error: TaskError, reason: str) -> None:
     """Fail an unfinished task permanently, whether it is running or waiting."""
-    transitions.stop(store, task)
+    transitions.end(store, task, FAILED, reason)
     task.error = error
-    task.reason = reason
-    _end(store, task, FAILED, reason or error.type)
+    _end(store, task, reason or error.type)
 
 
 def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) -> None:
@@ -45,21 +44,19 @@ def cancel(store: Store, task: Task, reason: str, *, has_stopped: bool = False) 
     """
     if not has_stopped:
         transitions.keep_until_stopped(store, task, needs_stack=True)
-    transitions.stop(store, task)
-    task.reason = reason[:DETAIL_CHARS]
-    _end(store, task, CANCELLED, reason)
+    transitions.end(store, task, CANCELLED, reason[:DETAIL_CHARS])
+    _end(store, task, reason)
 
 
-def _end(store: Store, task: Task, state: State, detail: Detail) -> None:
-    """Move a task to a terminal state, and queue its final record to be written to the task history.
+def _end(store: Store, task: Task, detail: Detail) -> None:
+    """Record the end of a task that has its terminal state, and queue its final record for the task history.
 
     This runs for every task, so it saves function calls by first checking whether each optional feature is in use.
     """
     if task.runtime is not None:
         # The plan is the action that was taken after the task's latest failure, if any. Record how it has turned out.
         close_plan(task, "ended")
-    task.state = state
-    task.ended_stamp = store.now.stamp
+    state = task.state
     if task.lineage is not None:
         children.set_child_retry_flags(store, task, task.lineage.parent)
     transitions.record_event(store, task, str(state), detail)

@@ -10,8 +10,9 @@ Invariants:
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle import timers, transitions
 from quorate.consensus.fsm.lifecycle.peer_failures import add_plan, close_plan
+from quorate.consensus.fsm.lifecycle.transitions import NEEDS_INTERVENTION, QUARANTINED
 from quorate.consensus.fsm.resources import breakers, rollouts
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
@@ -20,7 +21,7 @@ from quorate.consensus.fsm.tasks import endings
 from quorate.consensus.fsm.workflows import closing, journals, runs, signals
 from quorate.consensus.protocol.commands import PlannedRecovery, Requeue, SnoozeAttempt
 from quorate.scheduling.messages import Message, coded
-from quorate.scheduling.model.lifecycle import DIVERGED
+from quorate.scheduling.model.lifecycle import DIVERGED, RETRYING
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
 from quorate.scheduling.model.runtime import FailureHandlerRun
 from quorate.scheduling.model.task import State, Task, TaskError, has_failure_handler
@@ -73,7 +74,7 @@ def fail_attempt(
         # claim. A rollback can still let the call succeed, unless only its failure handler is left to run.
         runs.stall(store, task, DIVERGED, error.message)
         return
-    runs.end_stall(store, task)
+    timers.end_stall(store, task)
     if planned.counts:  # An error that indicates bad input, such as `quorate.Fail`, is not held against the handler.
         breakers.record_attempt(store, task, breakers.FAILED)
         rollouts.record_outcome(store, task, "failed")
@@ -129,8 +130,7 @@ def fail_task(
         _end_failed(store, task)
         return
     if planned.action == "hold" and failure == "deadline":
-        with store.timers.edit_limits(task) as runtime:
-            runtime.limits = runtime.limits.without_total_timeout()  # It must not fire again while the task is held.
+        timers.stop_total_timeout(store, task)  # It must not fire again while the task is held.
     task.error = error
     _give_up(store, task, error, planned, reason)
 
@@ -145,11 +145,12 @@ def recover_lost_attempt(store: Store, task: Task, failure: FailureType, detail:
     planned = decision_for(task, failure, "hold" if failure == "poison" else "retry")
     add_plan(store, task, planned)
     if planned.action == "retry" and planned.delay_ms:
-        transitions.reschedule(store, task, planned.delay_ms, "requeued", detail)
+        transitions.reschedule(store, task, planned.delay_ms, "requeued", detail, reason=RETRYING)
     elif planned.action == "retry":
         transitions.requeue(store, task, "requeued", detail)
     elif planned.action == "hold" and failure == "poison":
-        transitions.quarantine(store, task, coded("peer.lost_repeatedly", peer=task.peer, count=task.peer_failures))
+        message = coded("peer.lost_repeatedly", peer=task.peer, count=task.peer_failures)
+        transitions.hold(store, task, "quarantined", message, reason=QUARANTINED)
     else:
         _apply_decision(store, task, TaskError.detected("PeerLost", detail), planned)
 
@@ -177,7 +178,7 @@ def snooze(store: Store, task: Task, outcome: SnoozeAttempt) -> None:
         fail_by_policy(store, task, TaskError.detected("TooManySnoozes", message))
         return
     runtime.snoozes += 1
-    runs.end_stall(store, task)  # The handler has run, so a deploy no longer keeps the task from running.
+    timers.end_stall(store, task)  # The handler has run, so a deploy no longer keeps the task from running.
     transitions.reschedule(store, task, outcome.delay_ms, "snoozed", outcome.reason)
 
 
@@ -206,7 +207,7 @@ def _apply_decision(store: Store, task: Task, error: TaskError, planned: Planned
     else:
         task.error = error
     if planned.action == "retry":
-        transitions.reschedule(store, task, planned.delay_ms, "retrying", error.type)
+        transitions.reschedule(store, task, planned.delay_ms, "retrying", error.type, reason=RETRYING)
     else:
         _give_up(store, task, error, planned, "")
 
@@ -218,7 +219,8 @@ def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecover
     gets `error` and `reason`.
     """
     if planned.action == "hold":
-        transitions.park(store, task, coded("task.parked", strategy=planned.strategy, error=error.type))
+        message = coded("task.parked", strategy=planned.strategy, error=error.type)
+        transitions.hold(store, task, "parked", message, reason=NEEDS_INTERVENTION)
     elif task.is_in_failure_handler:
         _end_failed(store, task)
     elif planned.action == "failure_handler" and has_failure_handler(task):
@@ -228,23 +230,16 @@ def _give_up(store: Store, task: Task, error: TaskError, planned: PlannedRecover
 
 
 def _start_failure_handler(store: Store, task: Task, error: TaskError) -> None:
-    """Queue a failed task to run its failure handler, ignoring the task's dependencies, total timeout and expiry."""
-    transitions.stop(store, task)
-    with store.timers.edit_limits(task) as runtime:
-        runtime.failure_handler = FailureHandlerRun(is_active=True)
-        runtime.limits = runtime.limits.without_total_timeout().without_expiry()
-    task.failures = 0  # From here on, this counts the failures of the failure handler.
-    task.pending_dependencies = 0
-    # A workflow has failed at this point, so its signals and children must not wait for the failure handler.
-    signals.hand_over_unread(store, task, State.FAILED)
-    closing.close_journal(store, task, has_succeeded=False)
-    declared = store.declaration_of(task.current_handler)
-    if runtime.has_journal and declared is not None and declared.compensates:
-        # The failure handler will undo the workflow's calls. Record that a manual retry cannot use their results.
-        runtime.note_obstacle("compensated")
-    task.state = State.READY
-    task.reason = ""
-    transitions.end_attempt(store, task, "failing", error.type)
+    """Queue a failed task to run its failure handler, and close its journal if it is a workflow."""
+    with transitions.start_failure_handler(store, task, error.type):
+        # A workflow has failed at this point, so its signals and children must not wait for the failure handler.
+        signals.hand_over_unread(store, task, State.FAILED)
+        closing.close_journal(store, task, has_succeeded=False)
+        declared = store.declaration_of(task.current_handler)
+        runtime = runtime_of(task)
+        if runtime.has_journal and declared is not None and declared.compensates:
+            # The failure handler will undo the workflow's calls. Record that a manual retry cannot use their results.
+            runtime.note_obstacle("compensated")
 
 
 def _end_failed(store: Store, task: Task) -> None:

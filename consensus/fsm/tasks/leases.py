@@ -25,12 +25,12 @@ from quorate.consensus.fsm.coordination.sessions import expire as expire_clients
 from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.history.rows import replace_row
 from quorate.consensus.fsm.lifecycle.peer_failures import assess, record_return
-from quorate.consensus.fsm.lifecycle.transitions import record_event, requeue
+from quorate.consensus.fsm.lifecycle.transitions import QUARANTINED, requeue
 from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, ReplacedTypes, StoppingAttempt
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.resources.builds import record_build
 from quorate.consensus.fsm.resources.rollouts import record_outcome
-from quorate.consensus.fsm.store.store import HELD, READY, Store
+from quorate.consensus.fsm.store.store import HELD, Store
 from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.fsm.tasks.failures import recover_lost_attempt
 from quorate.consensus.fsm.workflows.children import end_call
@@ -178,12 +178,8 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
         return  # The task has ended since, or its count was reset, for example by an operator's release.
     store.tasks.touch(task_id)
     task.peer_failures -= 1
-    if task.state is HELD and task.reason == "quarantined" and task.peer_failures < store.bounds.poison_limit:
-        store.leave(task)
-        task.state = READY
-        task.reason = ""
-        store.enter(task)
-        record_event(store, task, "unquarantined", coded("peer.several_lost"))
+    if task.state is HELD and task.reason == QUARANTINED and task.peer_failures < store.bounds.poison_limit:
+        requeue(store, task, "unquarantined", coded("peer.several_lost"))
 
 
 MAX_SESSIONS = 1_000

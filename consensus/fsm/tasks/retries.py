@@ -13,7 +13,6 @@ from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import FAILED, Store
 from quorate.consensus.fsm.tasks import submit
-from quorate.consensus.fsm.tasks.deadlines import deadline_for_retry
 from quorate.consensus.fsm.workflows import rewind
 from quorate.consensus.protocol.commands import Done, Rejection, RetryTask
 from quorate.scheduling.model.failures import has_failed_for_caller, retry_point_of, was_retried
@@ -36,7 +35,6 @@ def retry(store: Store, command: RetryTask) -> Done:
     archive.check_restored(store, _find_failed(store, command))
     task, submission = plan_retry(store, command)
     submit.check_limits(store, submission)
-    task.deadline_ms = deadline_for_retry(store, task)
     submit.retry_task(store, submission, task)
     return Done()
 

@@ -21,19 +21,17 @@ from msgspec.structs import replace
 from quorate.consensus.fsm.history import archive
 from quorate.consensus.fsm.history.retention import delete_rows, footprint_of, is_purged
 from quorate.consensus.fsm.idempotency import find_key_use, record_duplicate
-from quorate.consensus.fsm.lifecycle import transitions
-from quorate.consensus.fsm.lifecycle.transitions import enqueue, submit_held
+from quorate.consensus.fsm.lifecycle import timers, transitions
 from quorate.consensus.fsm.records.conflicts import NO_TASK
 from quorate.consensus.fsm.records.core import NotifyState, Tombstone, unpack_task
 from quorate.consensus.fsm.records.keys import KeyUse, name_submission, name_superseded
 from quorate.consensus.fsm.resources import namespaces
 from quorate.consensus.fsm.resources.configs import validate_config_reference
-from quorate.consensus.fsm.resources.priority import propagate_urgency, update_boost
+from quorate.consensus.fsm.resources.priority import propagate_urgency
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned
 from quorate.consensus.fsm.store.store import HELD, Store
 from quorate.consensus.fsm.tasks import endings
-from quorate.consensus.fsm.tasks.deadlines import start_expiry, start_total_timeout
 from quorate.consensus.fsm.tasks.dependencies import fail_dependent, fails_dependent, retract_notifications
 from quorate.consensus.fsm.tasks.retry_limits import (
     note_own_options,
@@ -55,12 +53,11 @@ from quorate.consensus.protocol.commands import (
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.declaration import apply_declaration
 from quorate.scheduling.model.retries import RetryFrom
-from quorate.scheduling.model.runtime import NO_TIME_LIMITS, StartDelay, TaskRuntime
+from quorate.scheduling.model.runtime import StartDelay, TaskRuntime
 from quorate.scheduling.model.task import (
     TERMINAL_STATES,
     Lineage,
     NewTask,
-    State,
     Task,
     TaskError,
     TaskId,
@@ -451,7 +448,8 @@ def apply_submission(store: Store, plan: SubmissionPlan, lineage: Lineage | None
         new = _with_declaration(store, submitted)
         old = repeated.get(new.id)
         task = _create_record(store, plan, new, old, lineage)
-        failed_dependency = _begin(store, task, "retried" if old else "submitted", is_held=new.held and not old)
+        failed_dependency = _count_dependencies(store, task) if task.after else None
+        transitions.admit(store, task, "retried" if old else "submitted", is_held=new.held and not old)
         if failed_dependency is not None:
             with_failed_dependency.append((task, failed_dependency))
         elif task.after and not old:  # The dependencies of a new task inherit its priority below.
@@ -578,8 +576,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
     """Return the record of a new task, with the next sequence number.
 
     `after` lists its dependencies, and `lineage` is set if another task has created it. The state `HELD` is a
-    placeholder, which `_begin` replaces. This also sets the task's expiry time, if it has one, and postpones the start
-    of a debounced task.
+    placeholder, which `transitions.admit` replaces.
     """
     store.now.seq += 1
     delay_ms = max(0, new.delay_ms - new.waited_ms)  # Time in an outbox counts towards the delay.
@@ -594,7 +591,7 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
         new.key,
         new.digest,
         min(store.scheduling_ms + delay_ms, MAX_MS) if delay_ms else new.not_before_ms,
-        _deadline_of(store, new),
+        new.deadline_ms,
         new.timeout_ms,
         after,
         new.run_after_failure,
@@ -612,9 +609,8 @@ def _new_record(store: Store, new: NewTask, args: bytes, after: tuple[TaskId, ..
     )
     if store.is_workflow(task.handler):
         mark_workflow(store, task)
-    if task.options is not None:
-        start_expiry(store, task, new.waited_ms)
-        postpone(store, task)
+    if new.options is not None or new.deadline_in_ms:
+        timers.apply_submission(store, task, new)
     if new.supersedes is not None:
         # This debounced task follows a failed one, whose retry would run outdated arguments. An empty record in the
         # history marks the failed task as superseded, because the new task may expire or be purged before it.
@@ -640,12 +636,11 @@ def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tu
     The record is a copy of the child's earlier record, `old`, with the arguments and options of the submission `new`.
     """
     journal = store.workflows.journals.records.get(old.id)
-    return replace(
+    task = replace(
         old,
         # A child workflow that has restarted keeps the arguments of that restart, which its replay needs.
         args=old.args if journal is not None and journal.restarts else args,
         after=after,
-        deadline_ms=_deadline_of(store, new),
         queue=new.queue,
         retry=new.retry,
         timeout_ms=new.timeout_ms,
@@ -653,17 +648,12 @@ def _repeat_record(store: Store, old: Task, new: NewTask, args: bytes, after: tu
         has_recorded_arguments=new.has_recorded_arguments,
         types_digest=_find_types_digest(store, new, old.lineage),
     )
+    timers.set_deadline(store, task, new)
+    return task
 
 
-def _deadline_of(store: Store, new: NewTask) -> int:
-    """Return the Unix time of a submission's deadline, or 0. Time in an outbox counts towards a relative one."""
-    if not new.deadline_in_ms:
-        return new.deadline_ms
-    return max(1, min(store.scheduling_ms + new.deadline_in_ms - new.waited_ms, MAX_MS))
-
-
-def _begin(store: Store, task: Task, kind: str, *, is_held: bool = False) -> Tombstone | None:
-    """Add a new or retried task to the unfinished tasks, and record the event `kind`.
+def _count_dependencies(store: Store, task: Task) -> Tombstone | None:
+    """Count the dependencies for which a new or retried task must wait.
 
     Normally return None. If the task cannot run because a dependency has already failed or been cancelled, return that
     dependency's record. The caller must then fail the task.
@@ -678,15 +668,6 @@ def _begin(store: Store, task: Task, kind: str, *, is_held: bool = False) -> Tom
         elif failed_dependency is None and fails_dependent(task, tombstone):
             failed_dependency = tombstone
             task.pending_dependencies += 1  # Keep the task blocked until the caller fails it.
-    if task.options is not None:
-        start_total_timeout(store, task)
-    archive.drop_copy(store, task.id)  # The ID may have belonged to a task that has left the history.
-    store.tasks.put(task)
-    store.attach(task)
-    if is_held:
-        submit_held(store, task)
-    else:
-        enqueue(store, task, kind)
     return failed_dependency
 
 
@@ -705,11 +686,14 @@ def retry_task(store: Store, plan: SubmissionPlan, ended: Task) -> None:
     task.retry = policy_for_retry(store, task)
     task.timeout_ms = timeout_for_retry(store, task)
     task.options = options_for_retry(store, task)
+    timers.clear_past_deadline(store, task)
     # Since the task ended, another task may have taken its unique key, or another run of its schedule may have begun.
     # A non-zero `key_turn` makes the retry wait for its turn, and is its position among the tasks that wait.
     if unique_key_of(task) in store.unique_keys.holders or store.forbids_overlap(task):
         runtime_of(task).key_turn = task.seq
-    if (failed_dependency := _begin(store, task, "retried")) is not None:
+    failed_dependency = _count_dependencies(store, task)
+    transitions.admit(store, task, "retried")
+    if failed_dependency is not None:
         _fail_immediately(store, task, failed_dependency)
 
 
@@ -764,7 +748,7 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> Ta
 
     If the task is a workflow, the operator's `choice` says whether it continues or starts again.
 
-    The new record is in no table. The caller must give it a state and add it to the unfinished tasks.
+    The new record is in no table. The caller must add it to the unfinished tasks.
     """
     if task.id in store.history.tombstones.records:
         retract_notifications(store, store.history.tombstones.drop(task.id))
@@ -788,53 +772,20 @@ def is_replaceable(task: Task | NewTask) -> bool:
     return not (task.started_attempts or task.state is HELD or task.is_in_failure_handler)
 
 
-def postpone(store: Store, task: Task) -> None:
-    """Set the start time of a task, if it is debounced.
-
-    Each submission delays the start by `debounce_ms` from now, within the limit of `debounce_max_ms`.
-    """
-    options = task.options
-    if options is None or not options.debounce_ms:
-        return
-    runtime = runtime_of(task)
-    runtime.delay = runtime.delay.debounced(store.age, options.debounce_ms, options.debounce_max_ms)
-    left_ms = runtime.delay.until_age - store.age
-    # `not_before_ms` must not be 0, which would mean that the task has no delay.
-    task.not_before_ms = max(1, min(store.scheduling_ms + left_ms, MAX_MS))
-
-
 def replace_submission(store: Store, task: Task, new: NewTask) -> None:
     """Give a waiting task the contents of a later submission. It keeps its ID, idempotency key, parent and timeline."""
-    # The indexes depend on the fields that change, so the task leaves them. `stop` removes it from those of its state,
-    # such as the ready queue, and `detach` from the others.
-    transitions.stop(store, task)
-    store.detach(task)
-    task.args = new.args
-    task.options = new.options
-    task.labels = new.labels
-    task.retry = new.retry
-    task.queue = new.queue
-    task.priority = new.priority
-    task.principal = new.principal
-    task.trace = new.trace
-    task.timeout_ms = new.timeout_ms
-    task.deadline_ms = _deadline_of(store, new)
-    runtime = runtime_of(task)
-    runtime.limits = NO_TIME_LIMITS  # The expiry and the total timeout start again below, from the new options.
-    note_own_options(store, task, new)
-    # A workflow that has never started can still hold a throttle, from a claim that was undone before the attempt ran.
-    runtime.held_throttle = None
-    start_expiry(store, task, new.waited_ms)
-    start_total_timeout(store, task)
-    postpone(store, task)
-    store.attach(task)
+    with transitions.debounce(store, task, new):
+        task.args = new.args
+        task.options = new.options
+        task.labels = new.labels
+        task.retry = new.retry
+        task.queue = new.queue
+        task.priority = new.priority
+        task.principal = new.principal
+        task.trace = new.trace
+        task.timeout_ms = new.timeout_ms
+        # A workflow that has never started can still hold a throttle, from a claim that was withdrawn.
+        runtime_of(task).held_throttle = None
+        note_own_options(store, task, new)
     # The priority may have changed, so what the task and its dependencies inherit is computed again.
     store.stale_priorities.update(dict.fromkeys((*task.after, task.id)))
-    stays_ready = task.state is State.READY and runtime.delay.until_age <= store.age
-    if not stays_ready:
-        transitions.enqueue(store, task, "debounced")
-        return
-    # The task keeps its place in the queue, or else steady submissions would keep it behind a backlog forever.
-    update_boost(store, task)  # A deadline can move a task ahead in its queue, and the deadline may have changed.
-    store.enter(task)
-    transitions.record_event(store, task, "debounced")

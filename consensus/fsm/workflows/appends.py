@@ -7,7 +7,7 @@ Invariant: every command that is applied restarts the timeout of its attempt.
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle import timers, transitions
 from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store.indexes import runtime_of
@@ -17,12 +17,9 @@ from quorate.consensus.protocol.commands import AppendJournal, Rejection, SendSi
 from quorate.consensus.protocol.commands.workflows import OutgoingSignal
 from quorate.scheduling.model.journal import MAX_DEPTH, MAX_UNFINISHED_CHILDREN, TEXT_MAX, Called, Ended, Raised, Tick
 from quorate.scheduling.model.task import NewTask, Task, TaskId, unique_key_of
-from quorate.scheduling.model.types import MAX_MS
 
 MAX_APPEND_NUMBER = 1 << 48
 """The highest value that a `Count` can store."""
-TIMEOUT_PRECISION_MS = 500
-"""The end of an attempt's timeout moves by no less than this, so that quick writes need not change the task."""
 
 
 def append_records(store: Store, task: Task, command: AppendJournal) -> WorkflowRecord:
@@ -50,7 +47,7 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
     # `Tick` or `Raised` again, so those do not show that it has advanced.
     advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
     runs.record_status(store, task, record, command.status, advanced=advanced)
-    _restart_timeout(store, task, command.step_timeout_ms)
+    timers.restart_attempt_timeout(store, task, command.step_timeout_ms)
     return record
 
 
@@ -63,24 +60,7 @@ def load_signals(store: Store, task: Task, command: AppendJournal) -> None:
     record = runs.start(store, task)
     backlogs.load_page(store, record, command.wanted_signal)
     record.next_number = min(command.number + 1, MAX_APPEND_NUMBER)
-    _restart_timeout(store, task, command.step_timeout_ms)
-
-
-def _restart_timeout(store: Store, task: Task, step_timeout_ms: int) -> None:
-    """Give the attempt its full time again, or the time of its current step if that is longer.
-
-    The timeout of a workflow's attempt only detects that it hangs, so it counts from the latest write. A `timeout_ms`
-    of 0 means that the task has no timeout.
-    """
-    if not task.timeout_ms:
-        return
-    due_ms = min(store.now.elapsed + max(task.timeout_ms, step_timeout_ms) + store.bounds.attempt_grace_ms, MAX_MS)
-    # A small difference is ignored, so that frequent writes do not each change the task and its timer.
-    if abs(due_ms - task.due_ms) >= TIMEOUT_PRECISION_MS:
-        store.tasks.touch(task.id)
-        store.timers.adjust(task, -1)
-        task.due_ms = due_ms
-        store.timers.adjust(task, 1)
+    timers.restart_attempt_timeout(store, task, command.step_timeout_ms)
 
 
 def link_child(workflow: Task, calls: dict[TaskId, Called], new: NewTask, child: Task) -> None:

@@ -161,7 +161,9 @@ def _end_deadlock(store: Store, knot: Collection[WaitNode], fail_task: FailTask)
     # holds its own throttle while its failure handler waits for another.
     admissible = [task for task in candidates if task.state is READY and held_key_of(task) is None]
     if admissible and journals.find_outermost_workflow(store, victim).seq <= _find_last_change(store, knot):
-        _admit(store, max(admissible, key=lambda task: (task is victim, task.seq)))
+        admitted = max(admissible, key=lambda task: (task is victim, task.seq))
+        with store.reorder(admitted):
+            runs.hold_throttle(store, admitted)
     else:
         _fail(store, victim, fail_task)
 
@@ -186,13 +188,6 @@ def _find_last_change(store: Store, knot: Collection[WaitNode]) -> int:
         if handler.name in names or (handler.throttle is not None and handler.throttle.key in keys)
     ]
     return max(changes, default=0)
-
-
-def _admit(store: Store, task: Task) -> None:
-    """Make a queued task a holder of its throttle, beyond the limit."""
-    store.leave(task)
-    runs.hold_throttle(store, task)
-    store.enter(task)
 
 
 def _fail(store: Store, victim: Task, fail_task: FailTask) -> None:

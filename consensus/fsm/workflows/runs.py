@@ -13,7 +13,7 @@ from hashlib import blake2b
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle import timers, transitions
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.recovery import next_published_version
 from quorate.consensus.fsm.store.indexes import runtime_of
@@ -159,7 +159,7 @@ def record_status(store: Store, task: Task, record: WorkflowRecord, status: Work
     if advanced:
         record.timed_out = False
         record.hold = ""
-        end_stall(store, task)
+        timers.end_stall(store, task)
         # `is_suspect` says that one of the attempt's first steps is still running. That step may have crashed the
         # earlier attempts and may do so again, so those crashes still count.
         if task.peer_failures and not status.is_suspect:
@@ -251,21 +251,20 @@ def suspend(store: Store, task: Task, outcome: Suspend) -> None:
         return
     record = start(store, task)
     record_status(store, task, record, outcome.status, advanced=True)
-    transitions.stop(store, task)
-    runtime_of(task).group_size = 0  # The attempt has ended normally, so it is no longer suspected of blocking workers.
     # A workflow takes its time from its journal entries. If the clocks were set back, it needs an entry with the new
     # time to move its timers back too. That entry is unseen, so it also makes the workflow ready.
     if outcome.wake_at_ms and _is_ahead_of_clock(store, record):
         journals.append(store, record, Tick())
-    _set_waiting_state(store, task, record, outcome)
+    process = (task.peer, task.incarnation)
+    _begin_wait(store, task, record, outcome)
+    runtime_of(task).group_size = 0  # The attempt has ended normally, so it is no longer suspected of blocking workers.
     record.waiting_for = outcome.reason
     if outcome.is_cached and task.state is not State.HELD:
         record.cached_fence = task.fence
-        record.cached_on = (task.peer, task.incarnation)
+        record.cached_on = process
     else:
         record.cached_fence = 0
         record.cached_on = None
-    transitions.end_attempt(store, task, "suspended", outcome.reason)
 
 
 def _is_ahead_of_clock(store: Store, record: WorkflowRecord) -> bool:
@@ -274,8 +273,8 @@ def _is_ahead_of_clock(store: Store, record: WorkflowRecord) -> bool:
     return last.at_ms >= store.scheduling_ms + CLOCK_RESET_MS
 
 
-def _set_waiting_state(store: Store, task: Task, record: WorkflowRecord, outcome: Suspend) -> None:
-    """Set the state of a workflow that suspends.
+def _begin_wait(store: Store, task: Task, record: WorkflowRecord, outcome: Suspend) -> None:
+    """Move a workflow that suspends to its next state.
 
     It is held if it needs an operator, ready if it can already continue, scheduled if it waits for a timer, and blocked
     if only an event can wake it.
@@ -285,53 +284,43 @@ def _set_waiting_state(store: Store, task: Task, record: WorkflowRecord, outcome
     if outcome.hold and record.is_cancellation_new:
         # A cancellation makes a held workflow ready for its cleanup. This one arrived during the attempt, just before
         # the hold, and must have the same effect.
-        task.state = State.READY
+        transitions.make_ready(store, task, "suspended", outcome.reason)
     elif outcome.hold:
-        _hold(task, record, outcome.hold)
+        record.hold = outcome.hold
+        transitions.hold(store, task, "suspended", outcome.reason, reason=record.hold)
     elif is_due or has_unseen_entries:
-        task.state = State.READY
+        transitions.make_ready(store, task, "suspended", outcome.reason)
     elif outcome.wake_at_ms is not None:
         # Like a delay, a timer counts real time, so that a change of the clocks does not strand the workflow.
-        delay_ms = outcome.wake_at_ms - store.scheduling_ms
-        transitions.mark_delayed(task, min(store.age + delay_ms, MAX_MS))
+        delay_ms = min(outcome.wake_at_ms - store.scheduling_ms, MAX_MS - store.age)
+        transitions.reschedule(store, task, delay_ms, "suspended", outcome.reason)
     elif not record.children and signals.is_full(store, record, is_awaited=True):
-        _hold(task, record, "journal_full")  # Only a signal could wake it, and every signal would be rejected.
+        record.hold = "journal_full"  # Only a signal could wake it, and every signal would be rejected.
+        transitions.hold(store, task, "suspended", outcome.reason, reason=record.hold)
     else:
-        task.state = State.BLOCKED
         record.awaited_children = outcome.awaited_children
-        store.throttle_index.suspect(task.id)  # Its new wait may complete a deadlock.
+        transitions.block(store, task, "suspended", outcome.reason)
 
 
-def _hold(task: Task, record: WorkflowRecord, hold: Hold) -> None:
-    task.state = State.HELD
-    task.reason = hold
-    record.hold = hold
-
-
-def stall(store: Store, task: Task, hold: Hold, reason: str) -> None:
+def stall(store: Store, task: Task, hold: Hold, detail: str) -> None:
     """Try a workflow or its child again later, or hold it if its attempts have ended like this for too long.
 
     A task stalls if its code no longer matches its journal, for example. During a rolling deploy, a later attempt may
-    well reach a peer with the right code. `hold` names the kind of problem, such as "diverged", and `reason` is the
+    well reach a peer with the right code. `hold` names the kind of problem, such as "diverged", and `detail` is the
     message that describes it. Only an operator can resolve `CHANGED_CALL`, so that holds the workflow at once.
     """
-    transitions.stop(store, task)
-    runtime = runtime_of(task)
-    if runtime.stalled_age is None:
-        runtime.stalled_age = store.age
     if (record := journals.find_open(store, task.id)) is not None:
         store.workflows.journals.touch(task.id)
-        record.waiting_for = reason
+        record.waiting_for = detail
         record.hold = hold
-    task.reason = DIVERGED if hold == CHANGED_CALL else hold
-    waited_ms = store.age - runtime.stalled_age
+    reason = DIVERGED if hold == CHANGED_CALL else hold
+    waited_ms = timers.record_stall(store, task)
     if waited_ms < DIVERGENCE_PATIENCE_MS and hold != CHANGED_CALL:
         # Waiting for as long as the stall has lasted doubles the delay each time.
         delay_ms = min(max(waited_ms, MIN_DIVERGENCE_DELAY_MS), MAX_DIVERGENCE_DELAY_MS)
-        transitions.mark_delayed(task, store.age + delay_ms)
+        transitions.reschedule(store, task, delay_ms, "suspended", detail, reason=reason)
     else:
-        task.state = State.HELD
-    transitions.end_attempt(store, task, "suspended", reason)
+        transitions.hold(store, task, "suspended", detail, reason=reason)
     is_first_stall = waited_ms == 0
     if is_first_stall or task.state is State.HELD:  # The attempts in between tell the parent nothing new.
         _wake_parent(store, task)
@@ -359,13 +348,6 @@ def list_stalled_children(store: Store, task: Task) -> list[Task]:
     return [child for child in children if child is not None and child.reason in RETRIED_HOLDS and is_held(child)]
 
 
-def end_stall(store: Store, task: Task) -> None:
-    """Note that a task has made progress, so that it is tried for the full time if it stalls again."""
-    if task.runtime is not None and task.runtime.stalled_age is not None:
-        store.tasks.touch(task.id)
-        task.runtime.stalled_age = None
-
-
 def restart(store: Store, task: Task, outcome: Restart) -> None:
     """Give a workflow new arguments and a new journal, and make it ready. Its unread signals and children stay.
 
@@ -381,15 +363,14 @@ def restart(store: Store, task: Task, outcome: Restart) -> None:
     unread_signals.begin_new_journal(store, record)
     # The copy has no `version`, so the next attempt pins the current one again.
     store.workflows.journals.put(record.copy_for_restart())
-    transitions.stop(store, task)
+    store.tasks.touch(task.id)
     store.replace_arguments(task, outcome.args)
     task.has_recorded_arguments = True
-    task.state = State.READY
     # `start_rank` orders workflows in the queue by when they started. Clear it, or a workflow that restarts forever
     # would stay ahead of all later ones.
     runtime = runtime_of(task)
     runtime.position = replace(runtime.position, start_rank=0)
-    transitions.end_attempt(store, task, "restarted", "")
+    transitions.make_ready(store, task, "restarted")
 
 
 def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) -> bool:
@@ -413,7 +394,7 @@ def survive(store: Store, task: Task, record: WorkflowRecord, error: TaskError) 
         if task.peer_failures < store.bounds.poison_limit:
             transitions.requeue(store, task, "handed_back", error.message)
         else:
-            transitions.quarantine(store, task, error.message)
+            transitions.hold(store, task, "quarantined", error.message, reason=transitions.QUARANTINED)
     elif error.type == "UnknownHandler" and record.seen:  # The handler has run before, so a deploy has removed it.
         stall(store, task, DIVERGED, error.message[:TEXT_MAX])
     else:
@@ -437,10 +418,7 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
         return True  # It is already cleaning up.
     if task.key_turn or queue_key_of(task) is not None:
         return False  # A retry that still waits for its key or throttle has done nothing since the workflow failed.
-    store.tasks.touch(task.id)
-    with store.timers.edit_limits(task) as runtime:
-        runtime.is_cancelling = True
-        runtime.limits = runtime.limits.without_total_timeout()  # The timeout must not interrupt the cleanup.
+    timers.mark_cancelling(store, task)
     journals.announce(store, record, CancelRequested(reason[:TEXT_MAX]))
     record.cancellation = reason[:TEXT_MAX]
     record.cancellation_error = error
@@ -452,14 +430,12 @@ def request_cancellation(store: Store, task: Task, reason: str, error: TaskError
     return True
 
 
-def release(store: Store, task: Task, event: Released) -> None:
-    """End the stall of a task that an operator has released, and tell it of the release if it is a started workflow.
+def record_release(store: Store, task: Task, event: Released) -> None:
+    """Tell a task that an operator has released it, if it is a started workflow.
 
     A workflow has started if its record has a pinned `version`. Its journal then receives `event`, which has the
-    operator's choices, and the record forgets why the workflow was held and suspended. The caller must enqueue the
-    task.
+    operator's choices, and the record forgets why the workflow was held and suspended.
     """
-    end_stall(store, task)
     record = journals.find_open(store, task.id)
     if record is not None and record.version:
         journals.append(store, record, replace(event, hold=record.hold))

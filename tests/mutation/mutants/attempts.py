@@ -97,13 +97,7 @@ def commit_result_without_staged_tasks(patch: Patcher) -> None:
 
 def release_a_dependent_early(patch: Patcher) -> None:
     """Make a task ready without waiting for its dependencies."""
-    place = transitions.enqueue
-
-    def place_at_once(store: Store, task: Task, kind: str) -> None:
-        task.pending_dependencies = 0
-        place(store, task, kind)
-
-    patch.setattr(submit, "enqueue", place_at_once)
+    patch.setattr(submit, "_count_dependencies", always(None))
 
 
 def run_despite_failed_dependency(patch: Patcher) -> None:

@@ -8,17 +8,16 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution import placement
 from quorate.consensus.fsm import dispatch, housekeeping
-from quorate.consensus.fsm.lifecycle import transitions
+from quorate.consensus.fsm.lifecycle import timers, transitions
 from quorate.consensus.fsm.records import sort_keys
 from quorate.consensus.fsm.records.resources import Breaker
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses, rollouts
 from quorate.consensus.fsm.store import capacity, fair_share, ready_queue, throttles, versions
-from quorate.consensus.fsm.store.indexes import ResourceUsage, TaskTimers
+from quorate.consensus.fsm.store.indexes import ResourceUsage
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.throttles import ThrottleIndex
 from quorate.consensus.fsm.tasks import (
     claims,
-    deadlines,
     effects,
     eligibility,
     endings,
@@ -243,7 +242,7 @@ def start_expired_tasks(patch: Patcher) -> None:
 
 def expire_started_tasks(patch: Patcher) -> None:
     """Let a task expire after its first attempt has started."""
-    patch.setattr(TaskTimers, "stop_expiry", always(None))
+    patch.setattr(timers, "stop_expiry", always(None))
 
 
 def never_expire(patch: Patcher) -> None:
@@ -256,11 +255,11 @@ def reset_total_timeout_on_retry(patch: Patcher) -> None:
     """Restart the total timeout for each retry."""
     reschedule = transitions.reschedule
 
-    def mutated(store: Store, task: Task, delay_ms: int, kind: str, detail: str) -> None:
-        reschedule(store, task, delay_ms, kind, detail)
+    def mutated(store: Store, task: Task, delay_ms: int, kind: str, detail: str, reason: str = "") -> None:
+        reschedule(store, task, delay_ms, kind, detail, reason=reason)
         if kind == "retrying" and task.runtime is not None and task.runtime.limits.total_due:
-            with store.timers.edit_limits(task):
-                deadlines.start_total_timeout(store, task)
+            timers.stop_total_timeout(store, task)
+            timers.restart_total_timeout(store, task)
 
     patch.setattr(transitions, "reschedule", mutated)
 

@@ -2,8 +2,10 @@
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.lifecycle import timers
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import submit
+from quorate.scheduling.model.options import TaskOptions
 from quorate.scheduling.model.task import Lineage, NewTask, Task, TaskId
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -42,14 +44,14 @@ def debounce_into_started_task(patch: Patcher) -> None:
 
 def ignore_debounce_limit(patch: Patcher) -> None:
     """Count `debounce_max` from the latest submission instead of the first."""
-    postpone = submit.postpone
+    postpone = timers._postpone
 
-    def mutated(store: Store, task: Task) -> None:
+    def mutated(store: Store, task: Task, options: TaskOptions) -> None:
         if task.runtime is not None:
             task.runtime.delay = replace(task.runtime.delay, limit_age=0)
-        postpone(store, task)
+        postpone(store, task, options)
 
-    patch.setattr(submit, "postpone", mutated)
+    patch.setattr(timers, "_postpone", mutated)
 
 
 def ignore_delay(patch: Patcher) -> None:

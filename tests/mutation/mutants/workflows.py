@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.execution import handler_rpc
 from quorate.consensus.fsm import dispatch
+from quorate.consensus.fsm.lifecycle import timers
 from quorate.consensus.fsm.records.workflows import WorkflowRecord
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
@@ -86,7 +87,7 @@ def replay_at_the_current_time(patch: Patcher) -> None:
 
 def count_timeout_from_claim(patch: Patcher) -> None:
     """Let the timeout of a workflow's attempt run on although the attempt writes."""
-    patch.setattr(appends, "_restart_timeout", lambda _store, _task, _step_timeout_ms: None)
+    patch.setattr(timers, "restart_attempt_timeout", lambda _store, _task, _step_timeout_ms: None)
 
 
 def ignore_divergence(patch: Patcher) -> None:
