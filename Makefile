@@ -65,9 +65,9 @@ docs-serve: venv ## serve the documentation site locally
 bench: venv ## run the benchmarks
 	@$(BIN)/python -m bench
 
-bench-rivals: $(RIVALS)/.installed ## compare Quorate with Celery, Dramatiq and DBOS (ARGS=--help lists the options)
-	@redis=$$(.ci/redis) && postgres=$$(.ci/postgres) && \
-		PATH="$$PATH:$$redis" QUORATE_TEST_POSTGRES_BIN=$$postgres exec $(RIVALS)/bin/python -m bench.rivals $(ARGS)
+bench-rivals: $(RIVALS)/.installed ## compare Quorate with Celery, Dramatiq, DBOS and Restate (ARGS=--help lists the options)
+	@redis=$$(.ci/redis) && postgres=$$(.ci/postgres) && restate=$$(.ci/restate) && \
+		PATH="$$restate:$$PATH:$$redis" QUORATE_TEST_POSTGRES_BIN=$$postgres exec $(RIVALS)/bin/python -m bench.rivals $(ARGS)
 
 # The rivals run from this environment. It is separate because Celery's pins conflict with the development tools.
 $(RIVALS)/.installed: .venv/.installed bench/rivals/requirements.txt

@@ -1,1 +1,1 @@
-"""A comparison of Quorate with Celery and Dramatiq. Run it with `make bench-rivals`."""
+"""A comparison of Quorate with Celery, Dramatiq, DBOS and Restate. Run it with `make bench-rivals`."""

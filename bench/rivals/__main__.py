@@ -80,7 +80,7 @@ def main(  # noqa: PLR0913 - one parameter per option
     should_publish: bool,
     directory: Path,
 ) -> None:
-    """Compare Quorate with Celery and Dramatiq on Redis and with DBOS, or with another checkout of Quorate."""
+    """Compare Quorate with Celery, Dramatiq, DBOS and Restate, or with another checkout of Quorate."""
     try:
         if load is not None:
             results = load_json(load)
@@ -145,13 +145,20 @@ def _describe_software(systems: tuple[str, ...]) -> str:
             raise click.ClickException(
                 f"{TITLES[system]} is not installed in this environment; run `make bench-rivals`"
             )
-        versions.append(f"{TITLES[system]} {metadata.version(system)}")
+        versions.append(_describe_restate() if system == "restate" else f"{TITLES[system]} {metadata.version(system)}")
     if {"celery", "dramatiq"} & set(systems):
         if shutil.which("redis-server") is None:
             raise click.ClickException("redis-server is not on the PATH; install Redis, or run `make bench-rivals`")
         banner = subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=True).stdout
         versions.append(f"Redis {banner.partition('v=')[2].partition(' ')[0]}")
     return f"Versions: {', '.join(versions)}."
+
+
+def _describe_restate() -> str:
+    if shutil.which("restate-server") is None:
+        raise click.ClickException("restate-server is not on the PATH; run `make bench-rivals`")
+    banner = subprocess.run(["restate-server", "--version"], capture_output=True, text=True, check=True).stdout
+    return f"Restate {banner.split()[-1]} with its Python SDK {metadata.version('restate-sdk')}"
 
 
 if __name__ == "__main__":

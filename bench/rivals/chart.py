@@ -12,7 +12,7 @@ from bench.rivals.rows import ROWS, TITLES
 
 COLUMNS = 3
 MARGIN = 20
-PANEL_WIDTH, PANEL_HEIGHT = 280, 132
+PANEL_WIDTH, PANEL_HEIGHT = 280, 155
 FOOTER_HEIGHT = 14
 LABEL_WIDTH = 66
 BAR_WIDTH, BAR_HEIGHT, BAR_PITCH = 146, 16, 23
@@ -37,7 +37,7 @@ def draw_chart(results: Results) -> str:
     height = -(-len(results.samples) // COLUMNS) * PANEL_HEIGHT + 2 * MARGIN + FOOTER_HEIGHT
     elements = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}">',
-        "<title>Quorate compared with Celery, Dramatiq and DBOS</title>",
+        "<title>Quorate compared with Celery, Dramatiq, DBOS and Restate</title>",
         f"<style>{STYLE}</style>",
         f'<rect class="page" x="0.5" y="0.5" width="{width - 1}" height="{height - 1}" rx="6"/>',
     ]

@@ -5,10 +5,17 @@ from typing import Literal
 import msgspec
 
 QUEUES = ("quorate", "celery", "dramatiq")
-ENGINES = ("quorate", "dbos")
+ENGINES = ("quorate", "dbos", "restate")
 OTHER = "other"
 """The system that stands for another checkout of Quorate."""
-TITLES = {"quorate": "Quorate", OTHER: "Other checkout", "celery": "Celery", "dramatiq": "Dramatiq", "dbos": "DBOS"}
+TITLES = {
+    "quorate": "Quorate",
+    OTHER: "Other checkout",
+    "celery": "Celery",
+    "dramatiq": "Dramatiq",
+    "dbos": "DBOS",
+    "restate": "Restate",
+}
 
 Setup = Literal["tasks", "one-peer", "slow-disk", "backlog", "isolated", "recycled", "workflows"]
 """How the servers are started. Rows with the same setup share their servers."""
@@ -57,6 +64,11 @@ class Row(msgspec.Struct, frozen=True):
         return [target for target in (self.required, self.goal) if target is not None]
 
     @property
+    def comparisons(self) -> list[Target]:
+        """The ratios that the table shows. Restate has one in each of its rows, although no target names it."""
+        return [target for target in self.targets if target.reference] + [Target(1, "restate")]
+
+    @property
     def baseline(self) -> str | None:
         """The row that must be measured in the same rounds as this one."""
         return next((target.baseline for target in self.targets if target.baseline), None)
@@ -82,6 +94,10 @@ def _prefork(title: str, unit: str, setup: Setup) -> Row:
 
 def _workflow(title: str, unit: str, required: Target | None, goal: Target | None = None, pace: Pace = "short") -> Row:
     return Row(title, unit, "higher" if unit.endswith("/s") else "lower", required, goal, ENGINES, "workflows", pace)
+
+
+def _idle(title: str, unit: str, required: Target | None = None, goal: Target | None = None) -> Row:
+    return Row(title, unit, "lower", required, goal, (*QUEUES, "restate"), pace="once")
 
 
 _WITH_CELERY = ("quorate", "celery")
@@ -127,9 +143,9 @@ ROWS = {
     # This is the last row of its setup, so that the threads and memory that it leaves behind affect no other.
     "async-2000": _workflow("2,000 async workflows of 2 s", "s", Target(1, "dbos"), pace="long"),
     "start-cpu": Row("Start-up CPU", "s", "lower", pace="once"),
-    "idle-writes": Row("Idle disk writes", "KB/s", "lower", Target(1), Target(0), pace="once"),
-    "idle-cpu": Row("Idle CPU", "% of a core", "lower", pace="once"),
-    "idle-memory": Row("Idle memory (PSS)", "MB", "lower", pace="once"),
+    "idle-writes": _idle("Idle disk writes", "KB/s", Target(1), Target(0)),
+    "idle-cpu": _idle("Idle CPU", "% of a core"),
+    "idle-memory": _idle("Idle memory (PSS)", "MB"),
 }
 IDLE_ROWS = ("idle-writes", "idle-cpu", "idle-memory")
 FIRST_ROWS = ("start-cpu", *IDLE_ROWS)

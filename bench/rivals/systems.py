@@ -45,6 +45,8 @@ class System:
         run_bulk: Runs a number of no-ops through the bulk interface and returns their results.
         run_chain: Runs a number of no-ops that each wait for the previous one, and returns the last result.
         cluster: Quorate's peers.
+
+    Restate has only the idle rows, and therefore no `cpu`, `run_bulk` or `run_chain`.
     """
 
     servers: ProcessLauncher
@@ -53,8 +55,8 @@ class System:
     submit: Callable[[Any, object], Any]
     result: Callable[[Any], object]
     run: Callable[[], object]
-    run_bulk: Callable[[int], Sequence[object]]
-    run_chain: Callable[[int], object]
+    run_bulk: Callable[[int], Sequence[object]] | None = None
+    run_chain: Callable[[int], object] | None = None
     cluster: BenchCluster | None = None
 
 
@@ -169,6 +171,21 @@ def start_dramatiq(directory: Path, setup: Setup) -> Iterator[System]:
 
 
 @contextmanager
+def start_restate(directory: Path, _setup: Setup) -> Iterator[System]:
+    from bench.rivals.restate_cluster import start_cluster
+
+    with start_cluster(directory) as (processes, client):
+        yield System(
+            processes,
+            noop="noop",
+            cpu=None,
+            submit=client.submit,
+            result=client.result,
+            run=lambda: client.result(client.submit("noop", None)),
+        )
+
+
+@contextmanager
 def start_quorate_engine(directory: Path) -> Iterator[Engine]:
     from bench.rivals.apps import quorate_app as app
 
@@ -209,14 +226,24 @@ def start_dbos(_directory: Path) -> Iterator[Engine]:
         )
 
 
+@contextmanager
+def start_restate_engine(directory: Path) -> Iterator[Engine]:
+    from bench.rivals.restate_cluster import start_cluster
+
+    with start_cluster(directory) as (_, client):
+        yield Engine(client.submit, client.result, client.awaits_signal, client.signal)
+
+
 SYSTEMS: dict[str, Callable[[Path, Setup], AbstractContextManager[System]]] = {
     "quorate": start_quorate,
     "celery": start_celery,
     "dramatiq": start_dramatiq,
+    "restate": start_restate,
 }
 WORKFLOW_ENGINES: dict[str, Callable[[Path], AbstractContextManager[Engine]]] = {
     "quorate": start_quorate_engine,
     "dbos": start_dbos,
+    "restate": start_restate_engine,
 }
 
 

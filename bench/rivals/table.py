@@ -54,7 +54,7 @@ def _format_environments(results: Results) -> str:
 
 def _build_cells(results: Results, name: str) -> list[str]:
     row, rounds = ROWS[name], results.count_rounds(name)
-    ratios = {target.reference: results.ratio(name, target) for target in row.targets if target.reference}
+    ratios = {target.reference: results.ratio(name, target) for target in row.comparisons}
     return [
         f"{row.title}, {row.unit}",
         *(_format_quartiles(results.value(name, system), rounds, format_number) for system in results.systems),

@@ -130,7 +130,7 @@ class Workloads:
     @functools.cached_property
     def _idle_values(self) -> dict[str, float]:
         roots = [server.pid for server in self._system.servers.values()]
-        time.sleep(SETTLE_S)  # The delayed writes of the warm-up are not idle writes.
+        self._wait_for_quiet_minute()  # Restate's delayed writes continue for over 30 seconds after the warm-up.
         cpu_s, written_bytes = sum(map(precise_cpu_s_of_tree, roots)), sum(read_counters(roots, "io", "write_bytes"))
         time.sleep(IDLE_S)
         return {
@@ -143,10 +143,13 @@ class Workloads:
         call = functools.partial(self._run_loop, self._system.noop, 1)
         return 1000 * statistics.median(_time_s(call, [1]) for _ in range(_scaled(LATENCY_CALLS, self._scale)))
 
-    def _latency_after_quiet_ms(self) -> float:
-        """The turns of the other systems count as quiet time, but their delayed work must not overlap this call."""
+    def _wait_for_quiet_minute(self) -> None:
+        """The turns of the other systems count as quiet time, but their delayed work must not overlap what follows."""
         remaining_s = self._quiet_since + QUIET_S * self._scale - time.monotonic()
         time.sleep(max(SETTLE_S * self._scale, remaining_s))
+
+    def _latency_after_quiet_ms(self) -> float:
+        self._wait_for_quiet_minute()
         duration_s = _time_s(lambda: self._run_loop(self._system.noop, 1), [1])
         self._quiet_since = time.monotonic()
         return 1000 * duration_s
@@ -190,10 +193,13 @@ class Workloads:
         return total / COUNTED_TASKS
 
     def _bulk_per_s(self) -> float:
+        assert self._system.run_bulk is not None, "only the task queues have this row"
         return self._tasks_per_s(BULK_TASKS, self._system.run_bulk)
 
     def _chain_s(self) -> float:
-        return _time_s(lambda: [self._system.run_chain(_scaled(CHAIN_LENGTH, self._scale))], [1])
+        run_chain = self._system.run_chain
+        assert run_chain is not None, "only the task queues have this row"
+        return _time_s(lambda: [run_chain(_scaled(CHAIN_LENGTH, self._scale))], [1])
 
     def _cpu_per_s(self) -> float:
         return self._tasks_per_s(CPU_TASKS, lambda count: self._run_loop(self._system.cpu, count), sum_squares())

@@ -91,7 +91,13 @@ def test_row_with_baseline_is_judged_against_quorate_in_that_row(
 ) -> None:
     results = full_results([row, baseline], count=1)
     results.samples[row]["quorate"], results.samples[baseline]["quorate"] = [quorate], [100]
+    del results.samples[row]["restate"]
     assert read_cells(results)[-4:] == cells
+
+
+def test_ratio_to_restate_is_shown_without_affecting_the_verdict() -> None:
+    cells = read_cells(results_of("signal-200", quorate=[4], dbos=[8], restate=[2]))
+    assert cells[-4:] == ["0.50x DBOS, 2.00x Restate", "≤ 1x DBOS", "", "met"]
 
 
 def test_table_shows_medians_quartiles_rounds_ratios_targets_and_verdict() -> None:
@@ -361,20 +367,20 @@ def test_publishing_replaces_the_table_and_keeps_the_rest_of_the_readme(bench_di
 
 def test_publishing_writes_five_rows_to_the_readme_of_the_project(bench_directory: Path) -> None:
     results, readme = full_results(), bench_directory.parent / "README.md"
-    values = {"quorate": [2.0] * ROUNDS, "celery": [3.0] * ROUNDS, "dramatiq": [4.0] * ROUNDS, "dbos": [1.0] * ROUNDS}
+    values = {"quorate": 2.0, "celery": 3.0, "dramatiq": 4.0, "dbos": 1.0, "restate": 5.0}
     for samples in results.samples.values():
-        samples |= {system: values[system] for system in samples}
+        samples |= {system: [values[system]] * ROUNDS for system in samples}
     before = readme.read_text("utf-8")
     assert publish(results, bench_directory) == 0
 
     table = """
-| Work | Quorate | Celery | Dramatiq | DBOS |
-|---|---:|---:|---:|---:|
-| `submit(f).result()`, p50 | **2 ms** | 3 ms | 4 ms | |
-| 50 KB arguments | 2/s | 3/s | **4/s** | |
-| Bulk submission | 2/s | 3/s | **4/s** | |
-| 100 workflows of ten steps | **2 steps/s** | | | 1 steps/s |
-| Idle memory (PSS) | **2 MB** | 3 MB | 4 MB | |
+| Work | Quorate | Celery | Dramatiq | DBOS | Restate |
+|---|---:|---:|---:|---:|---:|
+| `submit(f).result()`, p50 | **2 ms** | 3 ms | 4 ms | | |
+| 50 KB arguments | 2/s | 3/s | **4/s** | | |
+| Bulk submission | 2/s | 3/s | **4/s** | | |
+| 100 workflows of ten steps | 2 steps/s | | | 1 steps/s | **5 steps/s** |
+| Idle memory (PSS) | **2 MB** | 3 MB | 4 MB | | 5 MB |
 """
     assert readme.read_text("utf-8") == f"{before.partition(BEGIN)[0]}{BEGIN}\n{table}\n{END}{before.partition(END)[2]}"
 
@@ -385,7 +391,7 @@ def test_publishing_some_rows_keeps_the_others_and_their_environment(
     assert publish(full_results(), bench_directory) == 0
     assert CliRunner().invoke(cli.main, ["--publish", "--row=workflow"]).exit_code == 0
 
-    assert set(systems.bursts) == {("quorate", "workflows", "workflow"), ("dbos", "workflows", "workflow")}
+    assert set(systems.bursts) == {(system, "workflows", "workflow") for system in ("quorate", "dbos", "restate")}
     published = load_json(bench_directory / "results.json")
     assert list(published.samples) == list(ROWS)
     assert [row for row in ROWS if published.samples[row] != full_results().samples[row]] == ["workflow"]
