@@ -41,7 +41,7 @@ class StepRun:
         self.is_stuck = False
         """Whether the host no longer expects the step to stop."""
         self._call = call
-        self._handler = payload.handler
+        self.handler = payload.handler
         self._variables = isolate_variables(payload.variables)
         self._report = report
         self._reservation = threading.Lock()
@@ -85,7 +85,7 @@ class StepRun:
     def invoke(self, run: CoroutineRunner) -> AttemptOutcome:
         self.context.start_clock()
         self._variables.run(adopt_locals)
-        return self._variables.run(invoke_handler, self._handler, self.context, run)
+        return self._variables.run(invoke_handler, self.handler, self.context, run)
 
     # --- An async step. These methods run on the event loop. ---
 
@@ -109,7 +109,7 @@ class StepRun:
         on_start()
         # Let the step see the inherited context variables of asgiref, such as Django's time zone.
         adopt_locals()
-        return await invoke_async_handler(self._handler, self.context)
+        return await invoke_async_handler(self.handler, self.context)
 
     def _on_task_done(self, on_end: Callable[[AttemptOutcome], None], task: asyncio.Task[AttemptOutcome]) -> None:
         self.task = None

@@ -46,6 +46,7 @@ from quorate.node.system.zones import load_zone
 from quorate.scheduling.model.handler import Handler
 from quorate.scheduling.model.task import Task, TaskId
 from quorate.scheduling.placement.constraints import CAPABILITY, LABEL, REGION
+from quorate.testing.activity import ActivityLog
 from quorate.testing.backend import ClientHost
 from quorate.testing.chaos import DEFAULT_KINDS, ChaosInjector
 from quorate.testing.client import SimulatedClient
@@ -119,7 +120,8 @@ class Cluster(SimulatedClient):
         self._advertise_handlers()
         self._crashes = CrashPoints(self._world)
         self._workflows = WorkflowMonitor(self._find, self._find_unregistered, self._find_held)
-        self._external = ExternalSystems(self._world, self._crashes)
+        self._activity = ActivityLog(self._world)
+        self._external = ExternalSystems(self._world, self._crashes, self._activity)
         self._ledgers: dict[str, Ledger] = {}
         self._guarantees = GuaranteeChecker(self._world) if self._checks_guarantees else None
         self._chaos: list[ChaosInjector] = []
@@ -539,7 +541,7 @@ class Cluster(SimulatedClient):
         """Call a fake external service from a handler, with simulated latency in both directions.
 
         The function runs exactly once, even if the caller's peer dies while the call is in flight. Its exceptions
-        propagate to the caller.
+        propagate to the caller. The transcript shows the call, and `crash_everywhere` crashes before and after it.
 
         Args:
             function: The fake to call.
@@ -549,7 +551,7 @@ class Cluster(SimulatedClient):
         Returns:
             The function's return value.
         """
-        return self._external.call(getattr(function, "__qualname__", "call"), function, *args, **kwargs)
+        return self._external.call_fake(function, *args, **kwargs)
 
     def ledger(self, name: str) -> Ledger:
         """Get or create a fake external store that checks fencing tokens.
@@ -663,7 +665,7 @@ class Cluster(SimulatedClient):
         return self._world.trace.digest
 
     def transcript(self) -> str:
-        """Return a readable log of the submissions, task attempts, recorded side effects and faults so far."""
+        """Return a readable log of all submissions, attempts, steps, external calls, effects and faults so far."""
         return format_transcript(self._world.trace.events)
 
     def __repr__(self) -> str:
@@ -679,7 +681,9 @@ class Cluster(SimulatedClient):
             self.check_actions()
 
     def _make_workers(self, process: SimProcess) -> LockstepWorkers:
-        workers = LockstepWorkers(process, self._registry, self._hooks.variables, self._crashes, self._workflows)
+        workers = LockstepWorkers(
+            process, self._registry, self._hooks.variables, self._crashes, self._workflows, self._activity
+        )
         self._workers[process.host.id] = workers
         return workers
 

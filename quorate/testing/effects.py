@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, ParamSpec, TypeVar
 from quorate.errors import QuorateError
 from quorate.netsim.world.world import World
 from quorate.node.handlers.context import current_or_none
+from quorate.testing.activity import ActivityLog, format_call, format_value
 from quorate.testing.attempt import VirtualContext
 from quorate.testing.crashes import CrashPoints, calling_line
 from quorate.testing.lockstep import WrongThreadError
@@ -76,11 +77,12 @@ class MissingEffectWarning(UserWarning):
 class ExternalSystems:
     """Simulates calls from handlers to external services, and records their side effects."""
 
-    def __init__(self, world: World, crashes: CrashPoints) -> None:
+    def __init__(self, world: World, crashes: CrashPoints, activity: ActivityLog) -> None:
         self.effects: list[Effect] = []
         self.latency_s = LATENCY_S
         self._world = world
         self._crashes = crashes
+        self._activity = activity
         self._entropy = world.stream("outside")
         self._thread = threading.get_ident()
         self._turn = threading.RLock()
@@ -110,9 +112,30 @@ class ExternalSystems:
             self._world.after(self._entropy.between(*self.latency_s), context.run.wake)
 
         context.run.check_may_act()
+        self._activity.note_caller(context)
         self._world.after(self._entropy.between(*self.latency_s), arrive)
         context.notifier.wait_until(result.done, None)
         return result.result()
+
+    def call_fake(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Like `call`, but also record a handler's call, with its arguments and its outcome, for the transcript."""
+        name = getattr(function, "__qualname__", "call").rpartition("<locals>.")[2]
+        line = calling_line()
+
+        def run() -> R:
+            if self._current_caller is None:
+                return function(*args, **kwargs)
+            call = f"{format_call(name, args, kwargs)} at {line}"
+            fields = self._activity.record("call", self._current_caller, what=call)
+            try:
+                result = function(*args, **kwargs)
+            except Exception as error:
+                fields["what"] = f"{call} raises {format_value(error)}"
+                raise
+            fields["what"] = f"{call} returns {format_value(result)}"
+            return result
+
+        return self.call(name, run)
 
     def effect(self, name: str, data: Mapping[str, Any]) -> None:
         """Record a side effect, such as a payment, and run the callbacks that `cluster.when` registered for it."""
@@ -123,7 +146,7 @@ class ExternalSystems:
         effect = Effect(self._world.now, name, dict(data), *origin)
         self.effects.append(effect)
         details = " ".join(f"{field}={value!r}" for field, value in data.items())
-        self._world.record("effect", effect.peer, name=name, what=details, task=effect.task, fence=effect.fence)
+        self._activity.record("effect", caller, what=f"{name} {details}".rstrip())
         for action in (*self._actions.pop(name, ()), *self._actions.pop(None, ())):
             action(effect)
 

@@ -13,6 +13,7 @@ import argparse
 import re
 import sys
 from types import FunctionType
+from typing import Any
 
 try:
     import pytest
@@ -23,10 +24,11 @@ except ModuleNotFoundError as error:
     ) from error
 
 from quorate.testing import plugin_fixture
-from quorate.testing.plugin_marker import MARK, SEEDS_MAX, marker_options
+from quorate.testing.plugin_marker import MARK, SEEDS_MAX, UNINTERRUPTED, marker_options
 
 SEEDED_TEST_ID = re.compile(r"::(\w+)\[(?:.*-)?seed=(\d+)\]$")
 """Matches a test ID with a seed, so that an ID copied from a failure report selects that seed."""
+UNINTERRUPTED_LISTED = 5
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
@@ -81,6 +83,30 @@ def pytest_configure(config: pytest.Config) -> None:
             "the test, the simulated start date, and whether to rerun the test with a crash at each crash point"
         ),
     )
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """Say what the passing tests with `crash_everywhere` have not tried.
+
+    A warning would fail a suite that runs with `-W error`. This hook is here, and reads only the reports, because the
+    main process of pytest-xdist collects no tests.
+    """
+    tests: dict[str, str] = {}
+    for report in terminalreporter.stats.get("passed", ()):
+        for name in getattr(report, UNINTERRUPTED, ()):
+            tests.setdefault(name, report.nodeid.partition("[")[0])
+    if not tests:
+        return
+    lines = [f"  {name} ({test})" for name, test in sorted(tests.items())]
+    if len(lines) > UNINTERRUPTED_LISTED and terminalreporter.verbosity <= 0:
+        lines[UNINTERRUPTED_LISTED:] = [f"  and {len(lines) - UNINTERRUPTED_LISTED} more, which -v lists"]
+    terminalreporter.section("crash_everywhere")
+    for line in (
+        "No crash was tried inside these steps and tasks, because they made no external call through the fixture:",
+        *lines,
+        "If one has several effects, make each with cluster.call_external(fake, ...): `quorate docs tutorial/testing`",
+    ):
+        terminalreporter.write_line(line)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

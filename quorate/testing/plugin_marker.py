@@ -9,6 +9,8 @@ PEERS_MAX = 9
 
 MARK = "quorate"
 MARK_OPTIONS = {"peers", "seeds", "check", "start", "crash_everywhere"}
+UNINTERRUPTED = "quorate_uninterrupted"
+"""The attribute of a test's report that lists the tasks and steps within which `crash_everywhere` tried no crash."""
 
 
 def marker_options(node: Any) -> dict[str, Any]:

@@ -14,10 +14,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from _pytest.runner import runtestprotocol
 
-from quorate.testing.plugin_marker import MARK, marker_options
+from quorate.testing.plugin_marker import MARK, UNINTERRUPTED, marker_options
 
 if TYPE_CHECKING:
     from quorate.testing.cluster import Cluster
+
+FULL_VERBOSITY = 2
+"""With `-vv`, a transcript is not shortened, like pytest's own explanation of an assertion."""
 
 CLUSTER: "pytest.StashKey[Cluster]" = pytest.StashKey()
 CRASH_POINT = pytest.StashKey[int]()
@@ -55,6 +58,7 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     points = [selected or 0]
     duration_s = 0.0
     reports: list[pytest.TestReport] = []
+    uninterrupted: list[str] = []
     for point in points:
         item.stash[CRASH_POINT] = point
         item.stash[POINTS_PASSED] = -1
@@ -66,7 +70,9 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
             break
         if point == 0 and selected is None:
             points += range(1, item.stash[POINTS_PASSED] + 1)
+            uninterrupted = item.stash[CLUSTER]._activity.list_uninterrupted()
     reports[-2].duration = duration_s
+    setattr(reports[-2], UNINTERRUPTED, uninterrupted)
     teardown = pytest.CallInfo.from_call(lambda: item.session._setupstate.teardown_exact(nextitem), "teardown")
     if teardown.excinfo is not None:
         reports[-1] = pytest.TestReport.from_item_and_call(item, teardown)
@@ -110,16 +116,22 @@ def pytest_runtest_makereport(
         if (waits := cluster._workflows.describe_waits()) not in str(error):
             error.add_note(waits.strip())
     report = yield
-    if report.failed and call.when == "call" and cluster is not None:
+    if report.failed and cluster is not None:
         report.sections.append((f"simulated cluster, seed {cluster.seed}", _failure_report(item, cluster)))
     return report
 
 
 def _failure_report(item: pytest.Item, cluster: "Cluster") -> str:
+    from quorate.testing.transcript import format_excerpt
+
+    if item.config.getoption("verbose") >= FULL_VERBOSITY:
+        transcript = cluster.transcript()
+    else:
+        transcript = format_excerpt(cluster._world.trace.events, cluster._activity.list_repeated())
     unmet = "".join(f"\nThe effect {name!r} passed to cluster.when never occurred." for name in cluster.unmet_actions)
     point = f" --quorate-crash-point {cluster._crashes.target}" if cluster._crashes.target else ""
     return (
-        f"{cluster.transcript()}\n{unmet}\nTimes are virtual seconds. The same seed reproduces this run "
+        f"{transcript}\n{unmet}\nTimes are virtual seconds. The same seed reproduces this run "
         f"exactly (digest {cluster.digest}).\nTo reproduce:  pytest '{item.nodeid}' --quorate-seed "
         f"{cluster.seed}{point}"
     )

@@ -50,12 +50,14 @@ from quorate.scheduling.model.task import (
     AttemptOutcome,
     Failed,
     Returned,
+    Snoozed,
     Stopping,
     Succeeded,
     TaskError,
     TaskId,
 )
 from quorate.scheduling.workflows.cache import WorkflowCache
+from quorate.testing.activity import ActivityLog
 from quorate.testing.attempt import STEP_S, VirtualAttempt
 from quorate.testing.crashes import CrashPoints
 from quorate.testing.lockstep import PeerDied
@@ -74,6 +76,7 @@ class LockstepWorkers:
     """The worker pool of a simulated peer. A restarted peer gets a new one.
 
     Attributes:
+        activity: Records the tasks and steps of a test. The scripted workflows of netsim have none.
         runs: Attempts whose threads may still be running, even if an outcome such as a timeout was already reported.
         pending_requests: The number of unanswered requests from handlers to the peer, other than long polls for a lock.
         cache: The workflows that are parked, each on the thread of its latest attempt.
@@ -85,6 +88,7 @@ class LockstepWorkers:
     variables: contextvars.Context
     crashes: CrashPoints
     workflows: WorkflowMonitor
+    activity: ActivityLog | None = None
     runs: dict[tuple[TaskId, int], "TaskRun"] = field(default_factory=dict)
     pending_requests: int = 0
     cache: WorkflowCache["WorkflowRun"] = field(init=False)
@@ -212,6 +216,8 @@ class TaskRun(VirtualAttempt):
 
     def run_body(self) -> None:
         self.context.started_at = self.clock.monotonic()
+        if self._pool.activity is not None:
+            self._pool.activity.note_start(self.context, self._handler)
         self._outcome = copy_variables(self._pool.variables).run(invoke_handler, self._handler, self.context)
 
     def _finish(self, outcome: AttemptOutcome) -> None:
@@ -511,11 +517,15 @@ class WorkflowRun(TaskRun):
     def _begin_step(self, step: StepRun) -> None:
         started = self._started[step.context] = _StartedStep(step, self.clock.monotonic() + step.timeout_s)
         step.context.notifier.add_listener(partial(self._note_stop, started))
+        if self._pool.activity is not None:
+            self._pool.activity.record_step_start(step.context, step.handler)
         if step.timeout_s:
             self._after(step.timeout_s, partial(self._time_out_step, started, started.due_at))
 
     def _end_step(self, step: StepRun, outcome: AttemptOutcome) -> None:
-        self._started.pop(step.context, None)
+        has_started = self._started.pop(step.context, None) is not None
+        if self._pool.activity is not None and has_started and not self.is_dead:
+            self._pool.activity.record_step_end(step.context, step.timeout or outcome)
         step.report(outcome)
 
     def _note_stop(self, started: _StartedStep) -> None:
@@ -599,4 +609,4 @@ def _describe_outcome(outcome: AttemptOutcome) -> str:
         return describe_wait(outcome)
     if isinstance(outcome, Returned):
         return f"requeued: {outcome.reason}"
-    return {Restart: "restarted", AcceptCancel: "cancelled"}.get(type(outcome), "succeeded")
+    return {Restart: "restarted", AcceptCancel: "cancelled", Snoozed: "snoozed"}.get(type(outcome), "succeeded")

@@ -108,6 +108,7 @@ class ModeCluster(Cluster):
             self._hooks.variables,
             self._crashes,
             self._workflows,
+            self._activity,
             skipper=self._driver.skipper,
             failures=self.failures,
             require_handler=self._require_handler,

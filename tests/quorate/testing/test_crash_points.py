@@ -58,7 +58,30 @@ def test_idempotent_task_passes_with_fresh_fixtures_at_each_point(pytester: pyte
     pytester.makepyfile(
         test_shop=CHARGES.format(key="quorate.current().task", peers=peers), test_z=COUNTS_RUNS.format(runs=7)
     )
-    run_pytest(pytester).assert_outcomes(passed=2)
+    result = run_pytest(pytester)
+    result.assert_outcomes(passed=2)
+    result.stdout.no_fnmatch_line("No crash was tried*")
+
+
+def test_passing_test_names_the_steps_that_bypass_the_fixture(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(
+        test_shop="""
+        import pytest, quorate
+
+        @pytest.mark.quorate(crash_everywhere=True, peers=1, seeds=2)
+        def test_order(cluster):
+            sent = set()
+            total = quorate.step("shop.total")(lambda: 3 * 333)
+            charge = quorate.step("shop.charge")(lambda: cluster.effect("charge"))
+            notify = quorate.step("shop.notify")(lambda: sent.add("mail") or sent.add("text"))
+            cluster.register(quorate.workflow("shop.fulfil")(lambda: [total(), charge(), notify()]))
+            cluster.run("shop.fulfil")
+        """
+    )
+    result = run_pytest(pytester, "-q")
+    result.assert_outcomes(passed=2)
+    named = "  step shop.notify of workflow shop.fulfil (test_shop.py::test_order)"
+    result.stdout.fnmatch_lines(["No crash was tried*", named, "*cluster.call_external*"], consecutive=True)
 
 
 def test_failure_names_the_crash_point_and_reruns_only_that_point(pytester: pytest.Pytester) -> None:
@@ -66,7 +89,10 @@ def test_failure_names_the_crash_point_and_reruns_only_that_point(pytester: pyte
     result = run_pytest(pytester, "test_shop.py")
     result.assert_outcomes(failed=1)
     named = "E *Crash point 4: peer ? crashed after the effect *pay at test_shop.py:25, in task shop.charge."
-    result.stdout.fnmatch_lines([named, "To reproduce:  pytest * --quorate-seed 0 --quorate-crash-point 4"])
+    call = "* pay(None) at test_shop.py:25 returns None (by shop.charge *)"
+    result.stdout.fnmatch_lines(
+        [named, call, "* crash point 4: *", call, "To reproduce:  pytest * --quorate-seed 0 --quorate-crash-point 4"]
+    )
     again = run_pytest(pytester, "--quorate-crash-point", "4")
     again.assert_outcomes(failed=1, passed=1)
     assert re.findall(r"digest \w+", again.stdout.str()) == re.findall(r"digest \w+", result.stdout.str())

@@ -1,8 +1,12 @@
 """Tests for the transcript of a simulated test."""
 
+import re
+import uuid
+
+import quorate
 from quorate.netsim.scenario.trace import TraceEvent
 from quorate.testing import Cluster
-from quorate.testing.transcript import format_transcript
+from quorate.testing.transcript import LINES_MAX, format_excerpt, format_transcript
 
 
 def test_transcript_reports_truncated_trace() -> None:
@@ -14,3 +18,36 @@ def test_transcript_names_task_after_its_own_handler(cluster: Cluster) -> None:
     cluster.options(key="order", on_failure=cleanup).submit("builtin.fail").exception()
     assert "builtin.fail order" in cluster.transcript()
     assert "builtin.noop order" not in cluster.transcript()
+
+
+def test_excerpt_of_long_run_shows_both_runs_of_a_step_and_the_crash(cluster: Cluster) -> None:
+    def pay(key: str) -> str:
+        return "paid"
+
+    @quorate.step("t.charge")
+    def charge(cents: int) -> None:
+        cluster.call_external(pay, str(uuid.uuid4()))
+        quorate.current().sleep(10)
+        cluster.effect("charged")
+
+    @quorate.workflow("t.order")
+    def order() -> None:
+        charge(999)
+
+    def add_other_lines() -> None:
+        for _ in range(LINES_MAX):
+            cluster.effect("other")
+
+    cluster.register(order)
+    cluster._crashes.target = 3  # Before the effect "charged".
+    handle = order.submit()
+    for _ in range(3):
+        cluster.run(6)
+        add_other_lines()
+    handle.result()
+    add_other_lines()
+    excerpt = format_excerpt(cluster._world.trace.events, cluster._activity.list_repeated())
+    call = r"pay\('[-\w]{36}'\) at test_transcript.py:\d+ returns 'paid' \(by step t.charge of t.order "
+    story = ['starts step t.charge {"cents":999}', call, "left out", "crash point 3", "repeats step t.charge", call]
+    assert re.search(".*".join([*story, "step t.charge returns null"]), excerpt, re.DOTALL), excerpt
+    assert excerpt.count("\n") < LINES_MAX + 10
