@@ -376,7 +376,10 @@ def start_offline(store: Store, task: Task, offline_result: OfflineResult, detai
         store.throttle_index.adjust(task, -1)
         old = runtime_of(task)
         task.runtime = _copy_runtime(old)
-        task.runtime.held_throttle = old.held_throttle  # The task has not ended, so it is still indexed as a holder.
+        # The task has not ended, so it is still indexed by these fields.
+        task.runtime.held_throttle = old.held_throttle
+        task.runtime.key_turn = old.key_turn
+        task.runtime.is_cancelling = old.is_cancelling
         store.throttle_index.adjust(task, 1)
     now = store.now
     now.fence += offline_result.attempts  # One token per attempt preserves `task.attempt <= task.fence`.

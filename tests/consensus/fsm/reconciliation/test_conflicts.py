@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.history.retention import purge_target
 from quorate.consensus.fsm.reconciliation import conflicts
@@ -23,11 +24,12 @@ from quorate.consensus.protocol.commands import (
     PurgeTasks,
     Reconcile,
     ResolveConflict,
+    RetryTask,
     SetError,
     SetResult,
 )
 from quorate.scheduling.model.footprint import Footprint
-from quorate.scheduling.model.options import Compensation
+from quorate.scheduling.model.options import Compensation, HandlerCall
 from quorate.scheduling.model.task import Task, TaskError, TaskId, TaskOptions
 from quorate.scheduling.policy.graph import fill_results
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
@@ -361,3 +363,21 @@ def test_second_conflict_on_task_can_be_resolved_after_finished_task_is_dropped_
         assert (second.cluster and second.cluster.result, second.outcome) == (b"2", "island")
     else:
         assert second.phase == "merging", "the merge must run again on the current result"
+
+
+def test_offline_result_replaces_the_failure_of_a_retry_that_waits_for_its_unique_key() -> None:
+    options = replace(with_rule("keep_first"), unique_key="u", total_timeout_ms=500, on_failure=HandlerCall("h", b"{}"))
+    log = LogHarness()
+    log.open()
+    log.submit(new(1, options=options))
+    fence = log.claim(1)
+    log.fail(1)
+    log.run(1)
+    log.submit(new(2, options=TaskOptions(unique_key="u")))
+    log.done(RetryTask(id_of(1)))
+    log.wait(500)
+    assert (log.task(1).is_in_failure_handler, log.task(1).key_turn > 0) == (True, True)
+    upload(log, offline_result(1, fence=fence))
+    assert log.state(1) == "succeeded"
+    log.run(2)
+    check_invariants(log.machine)
