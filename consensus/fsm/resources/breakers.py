@@ -140,8 +140,8 @@ def _count(store: Store, breaker: Breaker, totals: WindowTotals) -> None:
     record_outcomes(breaker.slots, breaker.rule, elapsed, totals.succeeded, totals.failed)
     marker = store.breakers.records.get(ALL_PEERS) if breaker.kind == "peer" else None
     if marker is None:
-        # Without the marker, a peer's record needs a deletion time even after a success, because the record may be new.
-        if totals.failed or breaker.kind == "peer":
+        # A record needs a deletion time even after a success if it is new, as after a change of its rule.
+        if totals.failed or breaker.kind == "peer" or not breaker.due:
             _set_due(store, breaker, elapsed + breaker.rule.window_ms)
     elif breaker.due != marker.due:
         _set_due(store, breaker, marker.due)

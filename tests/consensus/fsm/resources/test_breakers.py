@@ -340,6 +340,15 @@ def test_circuit_breaker_state_is_stored_only_after_a_failure() -> None:
     assert not peers.log.machine.breakers
 
 
+def test_breaker_that_restarts_with_a_success_after_a_change_of_its_rule_expires() -> None:
+    peers = Peers(None)
+    for failures, has_succeeded in ((2, False), (3, True)):
+        peers.log.done(SetLimits(Limits(handler_breaker=BreakerRule(failures, window_ms=1_000), peer_breaker=None)))
+        peers.run("a", has_succeeded)
+    peers.log.wait(1_000)
+    assert not peers.log.machine.breakers
+
+
 def test_disabling_peer_circuit_breakers_deletes_their_stored_state() -> None:
     peers = Peers(RULE)
     peers.run("b", False, *[True] * 9)
