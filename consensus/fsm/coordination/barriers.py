@@ -164,12 +164,14 @@ def _add_arrival(
     keys = [key]
     if known is not None:
         keys = [*known.keys, key][-MAX_RECENT_KEYS:]
-        _drop_arrival(store, known)
+        store.barriers.arrivals.drop(known.number)
     number = store.next_ticket()
     now = store.now.stamp
     store.barriers.arrivals.put(
         record_from(party, BarrierArrival, number=number, keys=keys, generation=generation.number, since=now)
     )
+    if known is not None:  # An ended session must remain if the new arrival belongs to it, or its ID could be reused.
+        _drop_unused_owners(store, known)
     _adjust_parties(store, generation, present=1)
 
 
@@ -315,6 +317,10 @@ def on_timer(store: Store, generation: BarrierGeneration) -> None:
 def _drop_arrival(store: Store, arrival: BarrierArrival) -> None:
     """Delete an arrival, and also its ended session and its generation if nothing else needs them."""
     store.barriers.arrivals.drop(arrival.number)
+    _drop_unused_owners(store, arrival)
+
+
+def _drop_unused_owners(store: Store, arrival: BarrierArrival) -> None:
     store.leases.drop_session_if_drained(arrival.lease)
     _drop_if_unused(store, store.barriers.generations.records[arrival.generation])
 

@@ -6,7 +6,7 @@ from types import FrameType
 
 import pytest
 
-from quorate.consensus.protocol.commands import LogEntry
+from quorate.consensus.protocol.commands import Arrive, CloseClientSession, Depart, LogEntry, OpenClientSession, Refused
 from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
 from quorate.consensus.protocol.events import ClientSessionEvent
 from tests.consensus.fsm.coordination.builders import TTL_MS, acquire, begin, held, release
@@ -89,3 +89,14 @@ def test_ttl_is_not_shortened_while_session_holds_locks(log: LogHarness) -> None
     begin(log, "a", ttl_ms=TTL_MS)
     log.wait(TTL_MS)
     assert log.machine.coordination.sessions == {}
+
+
+def test_closed_session_keeps_its_id_while_it_owns_the_departure_from_a_barrier() -> None:
+    log = LogHarness()
+    begin(log, "a", "b")
+    for party in "ab":
+        log.done(Arrive("default", "hall", party, "in", party, 2, 60_000, style="double"))
+    commands = CloseClientSession("a"), Depart("default", "hall", "a", "out", 60_000), OpenClientSession("a", 5_000)
+    *_, reopening = log.entry([log.op(command) for command in commands]).results[-1]
+    assert isinstance(reopening, Refused)
+    assert reopening.reason == "session_closing"
