@@ -300,6 +300,8 @@ def _evict_block(store: Store, share: HistoryShare, limit: CapacityLimit) -> Non
         # `until_age` is the cluster's age by which all rows of the block had ended. The share must keep its floor until
         # the retention period has passed since then.
         share.floor_age = block.until_age
+    # After the retention period was shortened, the next block can expire before the evicted one would have.
+    store.timers.expect(deletion_time(store, share.oldest_age, share.is_failure))
     # This index lists each namespace's rows that refer to blobs, oldest first. `drop` removes a row from the index.
     with_blobs = store.blob_index.pool_of(share.is_failure).by_namespace
     while share.namespace in with_blobs and with_blobs[share.namespace][0] <= share.floor:

@@ -187,3 +187,14 @@ def test_labels_and_constraints_count_towards_live_bytes(log: LogHarness, fields
     log.cancel(1)
     log.wait(2 * TOMBSTONE_MS)
     assert log.machine.live_bytes == 0
+
+
+def test_restored_peer_expires_the_same_rows_after_the_retention_was_shortened(log: LogHarness) -> None:
+    """Evicting a block from before the change uncovers one that expires before any timer that housekeeping knows."""
+    run_tasks(log, range(1, 2), b"1")
+    log.done(SetLimits(Limits(history_ms=10_000, history_rows=1)))
+    run_tasks(log, range(2, 3), b"1")
+    restored = copy_of(log.machine)
+    log.wait(12_000)
+    restored.apply(len(log.entries), 1, log.entries[-1])
+    assert restored.state_hash == log.machine.state_hash
