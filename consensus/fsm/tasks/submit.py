@@ -756,6 +756,7 @@ def revive_task(store: Store, task: Task, choice: RetryFrom | None = None) -> Ta
     rewind.reopen(store, task, choice)
     # Delete the old outcome from the task history, so that a peer that misses the retry cannot report it.
     delete_rows(store, footprint_of(task))
+    store.stale_priorities[task.id] = None  # The dependents from which it has inherited a priority may have ended.
     return copy_for_retry(task)
 
 

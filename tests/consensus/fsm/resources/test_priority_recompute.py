@@ -12,7 +12,7 @@ from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.resources import priority_recompute
 from quorate.consensus.fsm.resources.priority import Urgency, urgency_of
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Cancel, SetPriority
+from quorate.consensus.protocol.commands import Cancel, RetryTask, SetPriority
 from quorate.scheduling.model.task import Task
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 from tests.consensus.fsm.store.test_ready_queue import head, open_peer
@@ -109,3 +109,13 @@ def test_cancelling_many_dependents_takes_bounded_work(visits: Counter[str]) -> 
     for n in range(2, 802):
         log.done(Cancel(id_of(n), ""))
     assert visits["tasks"] <= priority_recompute.MAX_DEPENDENTS**2
+
+
+def test_retried_task_loses_the_priority_of_a_dependent_that_has_ended() -> None:
+    log = LogHarness()
+    log.open()
+    log.submit(new(1), new(2, after=(1,), priority=9))
+    log.claim(1)
+    log.fail(1)
+    log.done(RetryTask(id_of(1)))
+    assert effective_priority(log.task(1)) == 0
