@@ -88,7 +88,8 @@ shops: $(RUNTIME_ENV) ## run two shops and a head office as three shards, cut th
 up: $(RUNTIME_ENV) ## start the three peers of cluster.example.yaml on this machine
 	@$(BIN)/quorate up cluster.example.yaml
 
-soak: venv ## simulate new seeds, check new workflow programs and repeat all tests, for about SOAK_S seconds each
+soak: venv ## fuzz and simulate new seeds, check new workflow programs and repeat all tests, for about SOAK_S seconds each
+	@$(BIN)/python -m tests.consensus.fsm.fuzzer --soak --seconds $(SOAK_S) --jobs $(JOBS)
 	@$(BIN)/python -m tests.netsim.soak --seconds $(SOAK_S)
 	@$(BIN)/python -m tests.workflows.generated --programs $$(( 2 * $(SOAK_S) )) --jobs $(JOBS)
 	@end=$$(( $$(date +%s) + $(SOAK_S) )); \

@@ -26,6 +26,7 @@ TEXT_SUFFIXES |= {".yaml", ".yml"}
 # Files that may execute source text, and why that is safe.
 DYNAMIC_CODE: dict[str, str] = {
     "consensus/raft/core/pysyncobj_adapter.py": "the audited source of an installed package, known by its SHA-256",
+    "tests/consensus/fsm/fuzzer/test_fuzzer.py": "runs the test to which the fuzzer has reduced a failure",
     "tests/consensus/raft/stock.py": "the same source, unguarded, to show what it does",
     "tests/examples/guide/test_first_examples.py": "runs the code blocks of the guides",
     "tests/examples/guide/test_workflows.py": "runs the code blocks of a guide",

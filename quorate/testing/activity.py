@@ -75,7 +75,7 @@ class ActivityLog:
     def record(self, kind: str, context: Context | None, **details: str) -> Fields:
         """Add an event of a task, a step or the test, and return its fields so that the caller can complete them."""
         if isinstance(context, VirtualContext):
-            self._world.record(kind, context.run.peer, task=context.task, fence=context.fence)
+            self._world.record(kind, context.run.peer, task=context.task, fence=context.assignment.fence)
             details |= {"call": context.call_id, "step": "" if context.origin is None else context.handler}
         else:
             self._world.record(kind, task="")

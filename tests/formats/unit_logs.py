@@ -24,6 +24,7 @@ SUFFIX = ".logs"
 TESTS = (
     "tests/consensus/fsm",
     # These tests take long, and reach no further rule.
+    "--ignore=tests/consensus/fsm/fuzzer",
     "--ignore=tests/consensus/fsm/test_determinism.py",
     "--ignore=tests/consensus/fsm/test_scale.py",
     "--deselect=tests/consensus/fsm/store/test_task_records.py::test_memory_per_waiting_task_is_bounded",

@@ -29,7 +29,7 @@ from quorate.netsim.world.world import World
 from quorate.node.transport.frames import WireError
 from quorate.node.transport.handshake import MAGIC, HandshakeReader, encode_hello
 from quorate.scheduling.model.task import Task
-from tests.consensus.fsm.traffic.generator import Traffic
+from tests.consensus.fsm.fuzzer import generate_log
 from tests.fuzz.fields import Derived, Hints, Nested, describe, encode, example, tree_of
 from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
 
@@ -234,17 +234,15 @@ class ForgedCluster:
 
 @functools.cache
 def accepted_commands() -> dict[type, Any]:
-    """Return, for each type, the first command that was accepted in a random log.
+    """Return, for each type, the first command that was accepted in some random logs.
 
     Submissions and sessions are left out, because they must name this cluster's handlers and peers to have an effect.
     """
-    traffic = Traffic(1)
     found: dict[type, Any] = {}
-    for _ in range(600):
-        traffic.step()
-        results = traffic.log.changes[-1].results
-        accepted = {(peer, number) for peer, _, number, outcome in results if isinstance(outcome, Done)}
-        entry = read_entry(traffic.log.entries[-1])
+    logs = [generate_log(seed, 150) for seed in range(4)]
+    for data, change in [pair for log in logs for pair in zip(log.entries, log.changes, strict=True)]:
+        accepted = {(peer, number) for peer, _, number, outcome in change.results if isinstance(outcome, Done)}
+        entry = read_entry(data)
         for op in entry.ops if entry else ():
             if (op.peer, op.number) in accepted:
                 found.setdefault(type(read_command(op.command)), msgspec.msgpack.decode(op.command))

@@ -30,8 +30,8 @@ from quorate.consensus.storage.wal import EMPTY, WriteAheadLog, segment_number
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
 from quorate.node.transport.frames import FrameReader, WireError, encode_frame
 from quorate.scheduling.model.task import Task
+from tests.consensus.fsm.fuzzer import Fuzzer, generate_log
 from tests.consensus.fsm.harness import LogHarness, copy_of
-from tests.consensus.fsm.traffic.generator import Traffic
 from tests.consensus.raft.lab_disk import LabDisk
 from tests.fuzz.cluster import COMMANDS, MESSAGES, ROLES, ForgedCluster, snapshot_file
 from tests.fuzz.fields import INTEGERS, Hints, Nested, boundary_values, describe, encode, fields, tree_of
@@ -158,13 +158,12 @@ def fuzz_commands(data: bytes) -> None:
                 op = msgspec.structs.replace(op, command=encode(choices.mutate(type(command), tree_of(command), {})))
             return msgspec.Raw(msgspec.msgpack.encode(op))
 
-    traffic = Traffic(choices.below(65_536))
-    traffic.log = MutatingLog()
+    fuzzer = Fuzzer(choices.below(65_536), MutatingLog())
     while not choices.exhausted:
-        traffic.step()
-    copy_of(traffic.log.machine)
-    traffic.log.wait(100_000)
-    copy_of(traffic.log.machine)
+        fuzzer.step()
+    copy_of(fuzzer.machine)
+    fuzzer.log.wait(100_000)
+    copy_of(fuzzer.machine)
 
 
 # --- files
@@ -210,10 +209,7 @@ def segment_header(payload: bytes, segment: int) -> bytes:
 @functools.cache
 def _busy_state() -> tuple[StateMachine, list[Any]]:
     """Return a state machine with records of many kinds, and the single chunk of its snapshot."""
-    traffic = Traffic(1)
-    for _ in range(150):
-        traffic.step()
-    machine = traffic.log.machine
+    machine = generate_log(1, 150).machine
     return machine, msgspec.msgpack.decode(machine.begin_snapshot().chunk(1 << 30) or b"")
 
 

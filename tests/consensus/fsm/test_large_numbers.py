@@ -13,12 +13,12 @@ from msgspec.inspect import Field, IntType, StructType, UnionType, type_info
 
 from quorate.consensus.protocol.commands import Command
 from quorate.scheduling.model.types import MAX_MS
+from tests.consensus.fsm.fuzzer import generate_log
 from tests.consensus.fsm.harness import LogHarness, check_invariants
-from tests.consensus.fsm.traffic.generator import Traffic
 
 MAXIMIZED_SHARE = 0.06
-KEPT_FIELDS = ("incarnation", "fence", "lookup_index")
-"""A command with a wrong value in one of these is only rejected."""
+KEPT_FIELDS = ("incarnation", "fence", "lookup_index", "to")
+"""A command with a wrong value in one of these is only rejected, or needs a newer release."""
 
 
 @cache
@@ -55,10 +55,7 @@ class MaximizingHarness(LogHarness):
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(16))
 def test_commands_with_the_largest_valid_numbers_leave_a_readable_state(seed: int) -> None:
-    traffic = Traffic(seed, has_workflows=True)
-    traffic.log = MaximizingHarness(seed)
+    log = MaximizingHarness(seed)
     if seed % 2:
-        traffic.log.wall_ms = traffic.log.elapsed = MAX_MS // 2
-    for _ in range(300):
-        traffic.step()
-    check_invariants(traffic.log.machine)
+        log.wall_ms = log.elapsed = MAX_MS // 2
+    check_invariants(generate_log(seed, log=log).machine)

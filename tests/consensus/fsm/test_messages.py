@@ -14,7 +14,8 @@ from quorate import scheduling
 from quorate.consensus import fsm
 from quorate.consensus.protocol.commands import Refused, reject
 from quorate.scheduling.messages import ARGUMENT_CHARS, Detail, coded, details, rejections
-from tests.consensus.fsm.traffic.generator import Traffic
+from tests.consensus.fsm.fuzzer import Fuzzer
+from tests.consensus.fsm.harness import LogHarness
 
 FSM = Path(fsm.__file__).parent
 SCHEDULING = Path(scheduling.__file__).parent
@@ -89,10 +90,10 @@ def find_prose() -> list[str]:
 
 def state_hashes() -> list[bytes]:
     """Return the state hash after each entry of a fixed random log."""
-    traffic, hashes = Traffic(1), []
+    fuzzer, hashes = Fuzzer(1, LogHarness()), []
     for _ in range(300):
-        traffic.step()
-        hashes.append(traffic.log.machine.state_hash)
+        fuzzer.step()
+        hashes.append(fuzzer.machine.state_hash)
     return hashes
 
 

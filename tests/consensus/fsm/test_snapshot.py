@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from quorate.consensus.fsm import CorruptStateError, SnapshotRestore, StateMachine
 from quorate.consensus.protocol.commands import RaiseLevel
 from quorate.consensus.protocol.levels import NEWEST
+from tests.consensus.fsm.fuzzer import Fuzzer, generate_log
 from tests.consensus.fsm.harness import LogHarness, check_invariants, new
-from tests.consensus.fsm.traffic.generator import Traffic
 
 
 def chunks_of(machine: StateMachine, limit_bytes: int = 400) -> list[bytes]:
@@ -28,17 +28,17 @@ def restored(chunks: list[bytes]) -> StateMachine:
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.parametrize("limit_bytes", [1, 700])
 def test_snapshot_is_consistent_while_entries_are_applied(seed: int, limit_bytes: int) -> None:
-    traffic = Traffic(seed)
+    fuzzer = Fuzzer(seed, LogHarness())
     for _ in range(150):
-        traffic.step()
+        fuzzer.step()
     for _ in range(3):
-        machine = traffic.log.machine
+        machine = fuzzer.machine
         expected, state_hash, index = machine.dump(), machine.state_hash, machine.index
         writer = machine.begin_snapshot()
         chunks = []
         while (chunk := writer.chunk(limit_bytes)) is not None:
             chunks.append(chunk)
-            traffic.step()
+            fuzzer.step()
         copy = restored(chunks)
         assert copy.dump() == expected
         assert (copy.state_hash, copy.index) == (state_hash, index)
@@ -71,14 +71,7 @@ def test_only_one_snapshot_runs_at_a_time_and_closing_it_frees_copied_records() 
     check_invariants(log.machine)
 
 
-def snapshot() -> list[bytes]:
-    traffic = Traffic(3)
-    for _ in range(120):
-        traffic.step()
-    return chunks_of(traffic.log.machine)
-
-
-SNAPSHOT = snapshot()
+SNAPSHOT = chunks_of(generate_log(3, 120).machine)
 
 
 @given(st.integers(0, len(SNAPSHOT) - 1))

@@ -3,8 +3,6 @@
 from collections.abc import Iterable
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from tests.consensus.fsm.coordination.builders import acquire, begin, end, held, holders, release, waiting
 from tests.consensus.fsm.harness import LogHarness, check_invariants
@@ -67,28 +65,3 @@ def test_priority_inherited_through_a_lock_does_not_change_order_of_token_ring(l
     request_token(log, "ab")
     acquire(log, "c", "door", priority=99)
     assert [ticket.priority for ticket in log.machine.coordination.waiting(("ring", "default", "round"), 9)] == [20]
-
-
-@given(st.lists(st.sampled_from("abcABC"), max_size=30))
-def test_ring_matches_reference_model(actions: list[str]) -> None:
-    """Each input letter names a ring member, which requests the token (lowercase) or releases it (uppercase)."""
-    log = LogHarness()
-    begin(log, *POSITIONS, ttl_ms=HOUR_MS)
-    current, last, wait = "", "", set[str]()
-    for number, letter in enumerate(actions):
-        member = letter.lower()
-        if letter == member and member != current and member not in wait:
-            request_token(log, member, str(number))
-            wait.add(member)
-        elif letter != member and member == current:
-            release(log, member, "round", kind="ring")
-            current = ""
-        if not current and wait:
-            ring = "abcabc"
-            current = next(candidate for candidate in ring[ring.index(last) + 1 if last else 0 :] if candidate in wait)
-            last = current
-            wait.remove(current)
-        if not current and not wait:
-            last = ""  # When no member holds or wants the token, the ring forgets who held it last.
-        assert held(log, "round", "ring") == list(current)
-    check_invariants(log.machine)

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from quorate.consensus.protocol.commands import (
     ChangeValue,
     CloseClientSession,
-    Done,
     Finish,
     Limits,
     OpenClientSession,
@@ -22,82 +21,10 @@ from tests.properties import examples
 
 LIMITS = Limits(kv_value_bytes=8, kv_keys=3, kv_total_bytes=40)
 
-Change = PutValue | DeleteValue
-
-
-class Model:
-    """A reference model: a dictionary and an increasing version counter."""
-
-    def __init__(self) -> None:
-        self.values: dict[tuple[str, str], tuple[bytes, int]] = {}
-        self.version = 0
-
-    def change(self, batch: list[Change]) -> bool:
-        """Apply all changes or none, and return whether they were applied."""
-        before, version = dict(self.values), self.version
-        for item in batch:
-            key = item.namespace, item.key
-            if item.expect is not None and item.expect != before.get(key, (b"", 0))[1]:
-                break
-            if isinstance(item, DeleteValue):
-                self.values.pop(key, None)
-                continue
-            if len(item.value) > LIMITS.kv_value_bytes:
-                break
-            self.version += 1
-            self.values[key] = item.value, self.version
-        else:
-            if self._fits(before):
-                return True
-        self.values, self.version = before, version
-        return False
-
-    def _fits(self, before: dict[tuple[str, str], tuple[bytes, int]]) -> bool:
-        """Return whether a change respects the limits on key count and total size.
-
-        A store that already exceeded a limit in the state `before` may stay above that limit, but must not grow.
-        """
-        for namespace in {namespace for namespace, _ in self.values}:
-            count, old = (len([1 for name, _ in these if name == namespace]) for these in (self.values, before))
-            if count > max(LIMITS.kv_keys, old):
-                return False
-        return self._size(self.values) <= max(LIMITS.kv_total_bytes, self._size(before))
-
-    @staticmethod
-    def _size(values: dict[tuple[str, str], tuple[bytes, int]]) -> int:
-        return sum(len(key) + len(value) + 1 for (_, key), (value, _) in values.items())
-
-
-names = st.sampled_from(["default", "shop"])
-keys = st.sampled_from(["a", "aa", "ab", "b", "c"])
-expects = st.one_of(st.none(), st.integers(0, 6))
-puts = st.builds(PutValue, names, keys, st.integers(0, 10**9).map(lambda n: b"%d" % n), expects)
-deletes = st.builds(DeleteValue, names, keys, expects)
-changes = st.lists(st.one_of(puts, puts, deletes), min_size=1, max_size=4)
-
 
 def stored(log: LogHarness) -> dict[tuple[str, str], tuple[bytes, int]]:
     records = [value for name in ("default", "shop") for value in log.machine.kv.values(name, "", "", 100)]
     return {(value.namespace, value.key): (value.value, value.version) for value in records}
-
-
-@settings(max_examples=examples(150), deadline=None)
-@given(st.lists(changes, max_size=12))
-def test_kv_store_matches_reference_model(batches: list[list[Change]]) -> None:
-    log, model = LogHarness(), Model()
-    log.done(SetLimits(LIMITS))
-    log.open()
-    for number, batch in enumerate(batches, start=1):
-        if len(batch) == 1:
-            applied = isinstance(log.do(ChangeValue(batch[0], "ann")), Done)
-        else:
-            log.submit(new(number))
-            applied = log.done(Finish(id_of(number), log.claim(number), (*batch, SetResult(b"1")))) == []
-        assert applied == model.change(batch), batch
-        assert stored(log) == model.values
-    assert len(log.machine._store.values.records) == len(model.values)
-    assert log.machine.kv_bytes == Model._size(model.values)
-    check_invariants(log.machine)
 
 
 @settings(max_examples=examples(60), deadline=None)

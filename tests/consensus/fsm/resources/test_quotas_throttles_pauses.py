@@ -1,12 +1,6 @@
 """Checks that quotas, throttles and pauses are enforced and block no more than necessary."""
 
-from collections import Counter
-from typing import Any
-
 import pytest
-from hypothesis import given
-from hypothesis import settings as of_hypothesis
-from hypothesis import strategies as st
 
 from quorate.consensus.fsm.store import throttles
 from quorate.consensus.protocol.commands import (
@@ -15,7 +9,6 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     Pause,
     PeerDescriptor,
-    Refused,
     Resume,
     SetNamespace,
     Submit,
@@ -24,109 +17,12 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.options import TaskOptions, Throttle
 from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, is_due, new
-from tests.properties import examples
-
-THROTTLES = (
-    None,
-    Throttle("k", running=1),
-    Throttle("k", running=3),
-    Throttle("r", starts=2, per_ms=50),
-    Throttle("r", starts=5, per_ms=50),
-    Throttle("r", starts=1, per_ms=50),
-    Throttle("both", running=2, starts=3, per_ms=200),
-)
-STEPS = st.lists(
-    st.one_of(
-        st.tuples(st.just("submit"), st.integers(0, len(THROTTLES) - 1), st.integers(-2, 2)),
-        st.tuples(st.just("submit"), st.integers(0, len(THROTTLES) - 1), st.integers(-2, 2)),
-        st.tuples(st.just("claim"), st.integers(1, 4)),
-        st.tuples(st.just("end"), st.integers(0, 5)),
-        st.tuples(st.just("back"), st.integers(0, 5)),
-        st.tuples(st.just("cancel"), st.integers(0, 20)),
-        st.tuples(st.just("wait"), st.sampled_from((1, 20, 35, 60, 300))),
-        st.tuples(st.just("restore")),
-    ),
-    max_size=60,
-)
 
 
 def opened() -> LogHarness:
     log = LogHarness()
     log.done(OpenSession("a", 1, 1 << 40, PeerDescriptor("", 999, ("h",))), "a")
     return log
-
-
-class NaiveThrottles:
-    """A reference model of task throttles that remembers when every task started."""
-
-    def __init__(self) -> None:
-        self.limits: dict[str, Throttle] = {}
-        self.starts: list[tuple[str, int]] = []
-
-    def may_start(self, key: str, running: int, elapsed: int) -> bool:
-        limits = self.limits[key]
-        recent = [at for name, at in self.starts if name == key and at + limits.per_ms > elapsed]
-        return (not limits.running or running < limits.running) and (not limits.starts or len(recent) < limits.starts)
-
-
-@of_hypothesis(deadline=None, max_examples=examples(300))
-@given(STEPS)
-def test_throttles_match_reference_model(steps: list[Any]) -> None:
-    log, naive = opened(), NaiveThrottles()
-    number = 0
-    keys: dict[int, str] = {}
-    for step in steps:
-        running = sorted(int(task.seq) for task in log.machine.running_on("a"))
-        if step[0] == "submit":
-            number += 1
-            throttle = THROTTLES[step[1]]
-            log.submit(new(number, priority=step[2], options=TaskOptions(throttle=throttle) if throttle else None))
-            if throttle is not None:
-                keys[number] = throttle.key
-                naive.limits[throttle.key] = throttle
-        elif step[0] == "claim":
-            claim(log, naive, keys, step[1])
-        elif step[0] in ("end", "back") and running:
-            chosen = running[step[1] % len(running)]
-            if step[0] == "end":
-                log.succeed(chosen)
-            else:
-                log.fail(chosen)
-        elif step[0] == "cancel" and id_of(step[1]) in log.machine.tasks:
-            log.cancel(step[1])
-        elif step[0] == "wait":
-            log.wait(step[1])
-        elif step[0] == "restore":
-            log.machine = copy_of(log.machine)
-    check_invariants(log.machine)
-
-
-def claim(log: LogHarness, naive: NaiveThrottles, keys: dict[int, str], limit: int) -> None:
-    """Try to claim every ready task, and check that each claim succeeds only if the reference model allows it."""
-    shown = [task.seq for task in log.machine.ready_for(log.machine.sessions["a"], limit)]
-    hidden = [task.seq for task in log.machine.tasks.values() if task.state == "ready" and task.seq not in shown]
-    for seq in [*shown, *hidden]:
-        task = log.task(seq)
-        key = keys.get(seq)
-        counts = Counter(keys.get(other.seq) for other in log.machine.running_on("a"))
-        (fence,) = log.done(Claim("a", 1, ((task.id, task.attempt),)), "a")
-        if fence and key is not None:
-            assert naive.may_start(key, counts[key], log.elapsed), "more than the throttle allows"
-            naive.starts.append((key, log.elapsed))
-        elif not fence:
-            assert key is not None
-            held_up = not naive.may_start(key, counts[key], log.elapsed)
-            assert held_up or others_go_first(log, keys, seq), "the throttle had spare capacity"
-            assert log.machine.blocking_reason(log.task(seq)) == "throttled"
-
-
-def others_go_first(log: LogHarness, keys: dict[int, str], seq: int) -> bool:
-    """Return whether the throttle of task `seq` is currently letting another ready task through."""
-    store = log.machine._store
-    return any(
-        task.state == "ready" and keys.get(task.seq) == keys[seq] and not store.throttle_index.is_waiting(task)
-        for task in log.machine.tasks.values()
-    )
 
 
 def test_throttled_task_becomes_claimable_when_rate_window_has_passed() -> None:
@@ -190,78 +86,6 @@ def test_tasks_sharing_a_throttle_with_different_rates_never_exceed_the_highest_
     log.wait(began + 1_000 + 200 - log.elapsed)
     assert len(log.machine.ready_for(log.machine.sessions["a"], 20)) == 10
     log.machine = copy_of(log.machine)
-    check_invariants(log.machine)
-
-
-QUOTA_STEPS = st.lists(
-    st.one_of(
-        st.tuples(st.just("submit"), st.integers(1, 4)),
-        st.tuples(st.just("submit"), st.integers(1, 4)),
-        st.tuples(st.just("claim"), st.integers(1, 9)),
-        st.tuples(st.just("end"), st.integers(0, 5)),
-        st.tuples(st.just("wait"), st.sampled_from((1, 100, 400, 2_000))),
-        st.tuples(st.just("set"), st.integers(0, 5), st.integers(0, 3), st.integers(0, 3), st.integers(0, 6)),
-        st.tuples(st.just("restore")),
-    ),
-    max_size=50,
-)
-
-
-@of_hypothesis(deadline=None)
-@given(QUOTA_STEPS)
-def test_quotas_match_reference_model(steps: list[Any]) -> None:
-    log = opened()
-    live_quota = running_quota = rate = burst = 0
-    tokens, filled = 0.0, 0
-    number = 0
-    for step in steps:
-        tenant_tasks = [task for task in log.machine.tasks.values() if task.namespace == "t"]
-        running = [task for task in tenant_tasks if task.state == "running"]
-        if step[0] == "submit":
-            tasks = [new(number + 1 + nth, namespace="t") for nth in range(step[1])]
-            number += len(tasks)
-            outcome = log.do(Submit(tuple(tasks)))
-            if rate:
-                tokens, filled = min(burst, tokens + (log.elapsed - filled) * rate / 1_000), log.elapsed
-            over_live = bool(live_quota) and len(tenant_tasks) + len(tasks) > live_quota
-            never = bool(live_quota) and len(tasks) > live_quota
-            over_burst = bool(rate) and len(tasks) > burst
-            over_rate = bool(rate) and tokens + 1e-9 < len(tasks)
-            expected = (
-                "quota_burst"
-                if never
-                else "quota"
-                if over_live
-                else "quota_burst"
-                if over_burst
-                else "quota_rate"
-                if over_rate
-                else ""
-            )
-            assert (outcome.reason if isinstance(outcome, Refused) else "") == expected
-            tokens -= 0 if expected or not rate else len(tasks)
-        elif step[0] == "claim":
-            shown = log.machine.ready_for(log.machine.sessions["a"], step[1])
-            fences = log.done(Claim("a", 1, tuple((task.id, 0) for task in shown)), "a")
-            granted = len([fence for fence in fences if fence])
-            capacity = max(0, running_quota - len(running)) if running_quota else 1 << 30
-            ready = len(tenant_tasks) - len(running)
-            assert granted == min(capacity, ready, step[1])
-        elif step[0] == "end" and running:
-            log.succeed(running[step[1] % len(running)].seq)
-        elif step[0] == "wait":
-            log.wait(step[1])
-            log.renew("a")
-        elif step[0] == "set":
-            had_rate = rate
-            if rate:
-                tokens = min(burst, tokens + (log.elapsed + 1 - filled) * rate / 1_000)
-            live_quota, running_quota, rate, burst = step[1:]
-            burst = burst or rate
-            log.done(SetNamespace("t", 1, *step[1:]))
-            tokens, filled = (min(burst, tokens) if had_rate else burst), log.elapsed
-        elif step[0] == "restore":
-            log.machine = copy_of(log.machine)
     check_invariants(log.machine)
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import AnyTable, StateTable
-from tests.consensus.fsm.harness import hash_of, hash_of_all
-from tests.consensus.fsm.traffic.generator import Traffic
+from tests.consensus.fsm.fuzzer import Fuzzer
+from tests.consensus.fsm.harness import LogHarness, hash_of, hash_of_all
 
 ALWAYS_TOUCHED = "counters"
 """The state machine calls `touch` on this table at the start of every log entry."""
@@ -19,16 +19,16 @@ ALWAYS_TOUCHED = "counters"
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(6))
 def test_touch_is_called_on_every_record_before_it_is_modified(seed: int) -> None:
-    traffic = Traffic(seed)
+    fuzzer = Fuzzer(seed, LogHarness())
     changed_before: list[tuple[str, Hashable]] = []
-    for table in traffic.log.machine._store.tables.values():
+    for table in fuzzer.machine._store.tables.values():
         if table.name != ALWAYS_TOUCHED:
             watch_touches(table, changed_before)
     for _ in range(300):
-        assert traffic.log.machine.state_hash  # Rehashing clears the set of touched records.
-        traffic.step()
+        assert fuzzer.machine.state_hash  # Rehashing clears the set of touched records.
+        fuzzer.step()
     assert not changed_before
-    machine = traffic.log.machine
+    machine = fuzzer.machine
     assert machine.state_hash == hash_of_all(machine._store), "a record changed without touch"
 
 

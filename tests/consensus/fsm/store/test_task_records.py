@@ -12,9 +12,9 @@ from quorate.consensus.fsm.store import indexes, tables, task_records
 from quorate.consensus.fsm.store.store import MAX_UNHASHED
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
+from tests.consensus.fsm.fuzzer import Fuzzer
 from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, copy_of, id_of, new
 from tests.consensus.fsm.test_determinism import encode_result
-from tests.consensus.fsm.traffic.generator import Traffic
 
 STEPS = 300
 BACKLOG = 10_000
@@ -51,23 +51,23 @@ def count_packed(machine: StateMachine) -> int:
 def test_packing_does_not_change_results(
     seed: int, cached: int, unhashed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    traffic = Traffic(seed)
-    expected = []
-    for _ in range(STEPS):
-        traffic.step()
-        expected.append((encode_result(traffic.log.changes[-1]), traffic.log.machine.state_hash))
-    assert not count_packed(traffic.log.machine)
+    log = LogHarness()
+    expected: list[bytes] = []
+    fuzzer = Fuzzer(seed, log)
+    while len(log.entries) < STEPS:
+        fuzzer.step()
+        expected += map(encode_result, log.changes[len(expected) :])
+    assert not count_packed(log.machine)
     pack_after_every_entry(monkeypatch, cached)
     monkeypatch.setattr("quorate.consensus.fsm.store.store.MAX_UNHASHED", unhashed)
     machine, packed = LogHarness().machine, 0
-    for index, (entry, (result, state_hash)) in enumerate(zip(traffic.log.entries, expected, strict=True), start=1):
+    for index, (entry, result) in enumerate(zip(log.entries, expected, strict=True), start=1):
         assert encode_result(machine.apply(index, 1, entry)) == result
         packed += count_packed(machine)
         if index % 50 == 0:
-            assert machine.state_hash == state_hash
             check_invariants(machine)
     assert packed
-    assert machine.dump() == traffic.log.machine.dump()
+    assert (machine.dump(), machine.state_hash) == (log.machine.dump(), log.machine.state_hash)
 
 
 @pytest.mark.usefixtures("_always_pack")

@@ -1,8 +1,6 @@
 """Tests for saving, selecting and retaining checkpoints."""
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from quorate.consensus.protocol.commands import (
     Done,
@@ -17,8 +15,7 @@ from quorate.consensus.protocol.commands import (
 )
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
 from quorate.scheduling.model.task import Retry
-from tests.consensus.fsm.harness import LogHarness, check_invariants, copy_of, id_of, new
-from tests.properties import examples
+from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 
 
 def checkpoint(n: int, size: int = 0) -> Checkpoint:
@@ -196,56 +193,3 @@ def test_save_rejects_checksum_mismatch() -> None:
     log = running()
     damaged = Checkpoint(b"[1]", checksum_of(b"[2]"))
     log.rejected(SaveCheckpoint(id_of(1), log.task(1).fence, damaged), "checksum", "state")
-
-
-class Model:
-    """A reference model of one task's checkpoints."""
-
-    def __init__(self) -> None:
-        self.saved: list[int] = []
-        self.rejected: set[int] = set()
-        self.last = 0
-        self.chosen = 0
-        self.chosen_by_running = False
-
-    def save(self) -> None:
-        self.last += 1
-        if self.chosen and not self.chosen_by_running:
-            self.saved = [n for n in self.saved if n <= self.chosen]
-            self.chosen = 0
-        self.saved.append(self.last)
-        while len(self.saved) > 3:
-            self.saved.remove(next(n for n in self.saved if n != self.chosen))
-
-    def choose(self, number: int) -> None:
-        if number in self.saved:
-            self.chosen, self.chosen_by_running = number, True
-            self.rejected.discard(number)
-
-    def resume_candidates(self) -> list[int]:
-        return [n for n in reversed(self.saved) if n not in self.rejected and (not self.chosen or n <= self.chosen)]
-
-
-@settings(max_examples=examples(150), deadline=None)
-@given(st.lists(st.sampled_from(["save", "save", "next", "choose", "reject", "copy"]), max_size=25), st.data())
-def test_checkpoints_match_reference_model(steps: list[str], data: st.DataObject) -> None:
-    log, model = running(), Model()
-    for step in steps:
-        if step == "save":
-            model.save()
-            save(log, model.last)
-        elif step == "next":
-            next_attempt(log)
-            model.chosen_by_running = False
-        elif step == "copy":
-            log.machine = copy_of(log.machine)
-        elif model.last:
-            number = data.draw(st.integers(1, model.last))
-            if step == "choose":
-                log.do(RestoreCheckpoint(id_of(1), number))
-                model.choose(number)
-            else:
-                log.do(RejectCheckpoint(id_of(1), log.task(1).fence, number, "no"))
-                model.rejected |= {number} & set(model.saved)
-        assert resume_candidates(log) == model.resume_candidates()
-    check_invariants(log.machine)

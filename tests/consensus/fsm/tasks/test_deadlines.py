@@ -3,8 +3,6 @@
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from quorate.scheduling.model.options import HandlerCall
 from quorate.scheduling.model.task import NewTask, Retry, State, Task, TaskOptions
@@ -144,52 +142,6 @@ def test_wall_clock_jump_affects_deadlines_but_not_total_timeouts() -> None:
     log.elapsed += SOON_MS
     log.entry([])
     assert log.state(2) == "failed"
-
-
-TASKS = st.lists(
-    st.tuples(
-        st.sampled_from(["nothing", "cancel", "escalate"]),
-        st.integers(0, 3_000),
-        st.integers(0, 3_000),
-        st.booleans(),
-        st.integers(-100, 100),
-    ),
-    max_size=8,
-)
-STEPS = st.lists(st.tuples(st.integers(0, 900), st.integers(0, 900)), max_size=8)
-
-
-@given(TASKS, STEPS)
-def test_deadlines_match_reference_model(
-    tasks: list[tuple[str, int, int, bool, int]], steps: list[tuple[int, int]]
-) -> None:
-    log = LogHarness()
-    log.wait(0)
-    accepted = log.elapsed + 1
-    for number, (at_deadline, deadline, total_ms, held, priority) in enumerate(tasks, 1):
-        options = TaskOptions(at_deadline=at_deadline, total_timeout_ms=total_ms)  # type: ignore[arg-type]
-        log.submit(
-            new(number, deadline_ms=deadline and START_MS + deadline, options=options, held=held, priority=priority)
-        )
-    ends: dict[int, str] = {}
-    raised: set[int] = set()
-    for elapsed_ms, wall_ms in [(0, 0), *steps]:
-        log.elapsed += elapsed_ms
-        log.wall_ms += wall_ms
-        log.entry([])
-        for number, (at_deadline, deadline, total_ms, _, _) in enumerate(tasks, 1):
-            if total_ms and log.elapsed >= accepted + number - 1 + total_ms:
-                ends.setdefault(number, "failed")
-            if deadline and log.wall_ms >= START_MS + deadline and number not in ends:
-                if at_deadline == "cancel":
-                    ends[number] = "cancelled"
-                elif at_deadline == "escalate":
-                    raised.add(number)
-        for number, (_, _, _, held, priority) in enumerate(tasks, 1):
-            assert log.state(number) == ends.get(number, "held" if held else "ready")
-            if number not in ends:
-                assert log.task(number).priority == (100 if number in raised else priority)
-    check_invariants(log.machine)
 
 
 @pytest.mark.parametrize("at_deadline", ["cancel", "escalate"])

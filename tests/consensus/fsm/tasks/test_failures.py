@@ -1,21 +1,15 @@
 """Tests for retries, failure handlers, snoozes and recovery plans."""
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from quorate.consensus.fsm.tasks import failures
 from quorate.consensus.protocol.commands import (
     Finish,
-    MakeReady,
     OpenSession,
     OutcomeOp,
     PeerDescriptor,
     PlannedRecovery,
-    Requeue,
     RetryTask,
-    SetError,
-    SetResult,
     SnoozeAttempt,
 )
 from quorate.scheduling.model.declaration import Declaration
@@ -50,56 +44,6 @@ def log_with_running_task(**overrides: object) -> LogHarness:
     log.open()
     log.submit(new(1, **overrides))
     return log
-
-
-OUTCOMES = st.sampled_from(
-    ("succeed", "fail", "retry", "hold", "failure_handler", "default policy", "snooze", "requeue")
-)
-
-
-@given(outcomes=st.lists(OUTCOMES, max_size=12), has_handler=st.booleans())
-def test_failure_handling_matches_reference_model(outcomes: list[str], *, has_handler: bool) -> None:
-    log = log_with_running_task(options=HANDLED if has_handler else None, retry=Retry(max=1, schedule=(0,)))
-    phase, failures, fences = "main", 0, [0]
-    for generated in outcomes:
-        outcome = generated
-        task = log.task(1)
-        assert task.current_handler == ("g" if phase == "failure" else "h")
-        fences.append(log.claim(1))
-        assert fences[-1] > fences[-2]
-        if outcome in ("fail", "retry", "hold", "failure_handler"):
-            finish(log, 1, SetError(BROKEN, None, plan(outcome)))
-        elif outcome == "default policy":
-            finish(log, 1, SetError(BROKEN, 0))
-        else:
-            others: dict[str, OutcomeOp] = {
-                "succeed": SetResult(b"7"),
-                "snooze": SnoozeAttempt(0),
-                "requeue": Requeue("full"),
-            }
-            finish(log, 1, others[outcome])
-        failures += outcome not in ("succeed", "snooze", "requeue")
-        if outcome == "default policy":
-            outcome = "retry" if phase == "failure" or failures <= 1 else "failure_handler"
-        if outcome == "hold":
-            assert (log.state(1), log.task(1).reason) == ("held", "needs_intervention")
-            log.done(MakeReady(id_of(1)))
-            failures = 0
-        is_last = outcome == "failure_handler" and (phase, has_handler) != ("main", True)
-        if is_last or outcome in {"succeed", "fail"}:
-            expected = "succeeded" if (outcome, phase) == ("succeed", "main") else "failed"
-            assert log.state(1) == expected
-            ended = record(log, 1)
-            if phase == "failure":
-                assert ended.error == BROKEN
-                assert ended.runtime is not None
-                assert ended.runtime.failure_handler.result == (b"7" if outcome == "succeed" else None)
-            break
-        if outcome == "failure_handler":
-            phase, failures = "failure", 0
-        log.wait(1)
-        assert log.state(1) == "ready"
-    check_invariants(log.machine)
 
 
 def test_snoozing_task_counts_towards_snooze_limit_but_not_retry_limit(

@@ -1,12 +1,9 @@
 """Tests for schedules and their overlap policies."""
 
-from dataclasses import dataclass, field
 from random import Random
 
 import msgspec
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.tasks.schedules import MAX_LIVE
@@ -236,47 +233,6 @@ def test_schedule_does_not_advance_if_creating_its_task_is_rejected() -> None:
     assert isinstance(outcome, Refused)
     assert outcome.reason == "too_many_tasks"
     assert driver.schedule.next_ms == at_ms
-
-
-@dataclass
-class OverlapModel:
-    """A reference model of the overlap policies."""
-
-    overlap: Overlap
-    live: list[int] = field(default_factory=list)
-    queued: list[int] = field(default_factory=list)
-
-    def occur(self, number: int, *, forced: bool = False) -> None:
-        if (not self.live and not self.queued) or self.overlap == "allow" or forced:
-            self.live.append(number)
-        elif self.overlap == "queue":
-            self.queued.append(number)
-        elif self.overlap == "replace":
-            self.live = [number]
-
-    def ended(self, number: int) -> None:
-        self.live.remove(number)
-        if not self.live and self.queued:
-            self.live.append(self.queued.pop(0))
-
-
-@settings(deadline=None)
-@given(st.sampled_from(["allow", "skip", "queue", "replace"]), st.lists(st.integers(0, 9), max_size=30))
-def test_overlap_policies_match_reference_model(overlap: Overlap, choices: list[int]) -> None:
-    driver, model = ScheduleDriver(overlap), OverlapModel(overlap)
-    for choice in choices:
-        if choice < 5:
-            driver.fire_next()
-            model.occur(driver.last_number)
-        elif choice < 6:
-            driver.log.do(driver.trigger(forced=True))
-            model.occur(driver.last_number, forced=True)
-        elif model.live:
-            number = model.live[choice % len(model.live)]
-            driver.log.done(Cancel(id_of(number)))
-            model.ended(number)
-        assert [task.id for task in driver.live()] == [id_of(number) for number in model.live]
-    check_invariants(driver.log.machine)
 
 
 @pytest.mark.parametrize("seed", range(4))

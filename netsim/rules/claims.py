@@ -1,0 +1,325 @@
+"""The rules for starting a task: what may keep it waiting, and in which order the ready tasks go."""
+
+from collections import Counter, defaultdict
+from itertools import pairwise
+
+from msgspec.structs import replace
+
+from quorate.consensus.fsm.records.sort_keys import effective_priority, priority_offset_of, sort_priority
+from quorate.consensus.fsm.store import throttles
+from quorate.consensus.protocol import commands as c
+from quorate.consensus.protocol.events import Event, TaskEvent
+from quorate.netsim.rules.model import BLOCKED, READY, RUNNING, Model, TaskModel
+from quorate.netsim.rules.outcomes import change
+from quorate.netsim.rules.rule import Contract, Rule, contract
+from quorate.scheduling.model.options import Throttle
+from quorate.scheduling.model.runtime import EMPTY_RUNTIME
+from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.types import TaskId
+from quorate.scheduling.placement.constraints import satisfies_all
+from quorate.scheduling.policy.priority import FAILURE_PENALTY_MS, MAX_PENALIZED_FAILURES, PROMOTED, PROMOTION_AGE_MS
+
+MAX_COMPARED = 50
+"""The order of a longer queue is not checked, which would take too long."""
+
+
+def _note_admission(model: Model, task: TaskModel) -> None:
+    """Note that a queued task holds its throttle, if it was admitted to end a deadlock that a deploy has caused."""
+    record = model.store.tasks.records.get(task.id)
+    if (
+        model.throttle_changes
+        and task.state is READY
+        and task.held_throttle is None
+        and record
+        and record.state is READY
+    ):
+        task.held_throttle = (record.runtime or EMPTY_RUNTIME).held_throttle
+        model.throttle_holders[task.id] = None
+
+
+def is_deadlocked(model: Model, victim: TaskModel) -> bool:
+    """Return whether a task waits for a throttle, and nothing that it waits for, directly or not, can proceed."""
+    for task in model.live.values():
+        _note_admission(model, task)
+    reached, pending = {victim.id}, [victim.id]
+    while pending:
+        awaited = _list_awaited(model, model.tasks[pending.pop()])
+        if not awaited:
+            return False
+        pending += [each for each in awaited if each not in reached]
+        reached.update(awaited)
+    root = victim
+    while caller := model.find_caller(root):
+        root = caller
+    is_older = root.seq <= model.throttle_changes.get(victim.current_handler, 0)
+    return not (is_older and victim.state is READY and victim.held_throttle is None)  # A deploy fails nothing.
+
+
+def _list_awaited(model: Model, task: TaskModel) -> list[TaskId]:
+    has_deadline = task.request.deadline_ms and task.options.at_deadline == "cancel" and task.cancellation is None
+    if task.id in model.stopping or task.has_ended:
+        return [] if task.id in model.stopping else task.abandoned
+    if task.total_at or task.expiry or has_deadline:
+        return []
+    if task.state is READY and (throttle := task.queued_throttle):
+        return sorted(model.list_throttle_holders(task.request.namespace, throttle.key))
+    if task.state is BLOCKED and task.awaits_dependencies:
+        return [each.id for each in model.iter_dependencies(task) if not each.has_ended]
+    return task.awaited_children if task.state is BLOCKED else []
+
+
+class Claims(Rule):
+    """A claim succeeds exactly if its task is ready and no limit keeps it from starting on that peer."""
+
+    guarantee = "guarantees 2 and 3, B4, C12 and E11"
+
+    def __init__(self, model: Model) -> None:
+        super().__init__(model)
+        self._pauses: set[tuple[str, str]] = set()
+        self._claimed: list[TaskModel] = []
+        """The ready tasks of the current claim that have yet to adopt a declared throttle, in order."""
+        self._limits: dict[tuple[str, str], Throttle] = {}
+        """The limits of each throttle, which the most recently accepted task has set."""
+        self._starts: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
+        """The starts since those limits were set."""
+        self._unknown_starts: dict[tuple[str, str], int] = {}
+        """The time of the last change of the limits. Earlier starts may still count."""
+
+    @contract(c.Pause, c.Resume)
+    def pause(self, command: c.Pause | c.Resume) -> Contract:
+        scope = command.kind, command.name
+        if isinstance(command, c.Resume):
+            yield {"not_paused": scope not in self._pauses}
+            self._pauses.remove(scope)
+            return
+        yield {
+            "malformed.pause_name": bool(command.name) == (command.kind == "cluster"),
+            "malformed.drain": command.drain_ms is not None and command.kind != "peer",
+            "too_many_pauses": scope not in self._pauses and None,
+        }
+        self._pauses.add(scope)
+
+    @contract(c.Claim)
+    def claim(self, command: c.Claim) -> Contract:
+        model = self.model
+        session = model.sessions.get(command.peer)
+        current = [
+            model.live[task]
+            for task, count in command.tasks
+            if task in model.live and model.live[task].attempts == count
+        ]
+        ready = [task for task in current if task.state is READY]
+        for task in ready:
+            _note_admission(model, task)
+        done = yield {"no_session.peer": session is None or session.incarnation != command.incarnation}
+        for (task_id, _), fence in zip(command.tasks, done.value, strict=True):
+            if fence:
+                self.require(model.live.get(task_id) in current, "the outdated claim of task {} has succeeded", task_id)
+                task = model.live[task_id]
+                timeout_ms = task.request.timeout_ms
+                timeout_at = timeout_ms and model.elapsed + timeout_ms + model.store.bounds.attempt_grace_ms
+                fields = {"attempts": task.attempts + 1, "fence": int(fence), "peer": command.peer, "expiry": None}
+                model.expect(task, change("running", RUNNING, timeout_at=timeout_at, **fields))
+        self._claimed = [task for task in current if task in ready or task.expected]
+        refused = [task for task in ready if not task.expected]
+        yield None
+        while self._claimed:
+            self._adopt_throttle(self._claimed.pop(0))
+        for task in [task for task in current if task not in ready and task.state is READY]:
+            record = model.store.tasks.records[task.id]
+            if record.throttle != task.throttle:  # It may have become ready after its claim in the command.
+                self._adopt_throttle(task)
+        for task in refused:
+            is_plain = not (task.queued_throttle or command.versions or self._has_other_obstacles())
+            is_blocked = (
+                self._find_obstacle(task, command.peer) or self._is_busy(command.peer) or model.is_due(task.expiry)
+            )
+            self.require(is_blocked or not is_plain, "the claim of task {} was refused without a reason", task.id)
+
+    def _adopt_throttle(self, task: TaskModel) -> None:
+        """Give a task the throttle that its handler has declared since, or that of its failure handler."""
+        declared = self.model.store.declaration_of(task.current_handler)
+        throttle = declared and declared.options and declared.options.throttle
+        if throttle and task.throttle != throttle and (task.throttle is None or task.is_failing):
+            task.throttle, task.has_declared_throttle = throttle, True
+            self.model.changed[task.id] = None
+            task.request = replace(task.request, options=task.options)
+            self._set_limits(task)
+            if attempt := self.model.running.get(task.id):
+                self.model.running[task.id] = attempt._replace(throttle=throttle)
+            if task.has_run and not task.is_failing:
+                self.model.hold_throttle(task)
+
+    def _has_other_obstacles(self) -> bool:
+        """Return whether circuit breakers, versions or shards can keep a task from starting. Checkers cover those."""
+        store = self.model.store
+        return bool(
+            store.breaker_index.tripped or store.shard.records or store.rollouts.records or self.model.has_versions
+        )
+
+    def _is_busy(self, peer: str) -> bool:
+        return sum(each.peer == peer for each in self.model.running.values()) >= self.model.sessions[peer].slots
+
+    def _find_obstacle(self, task: TaskModel, peer: str) -> str:
+        """Return why a task must not start on a peer, apart from its throttle and the peer's slots."""
+        model, request, options = self.model, task.request, task.options
+        namespace = request.namespace
+        scopes = ("cluster", ""), ("namespace", namespace), ("queue", f"{namespace}/{request.queue}")
+        if not self._pauses.isdisjoint([*scopes, ("handler", task.current_handler), ("peer", peer)]):
+            return "it is paused"
+        keys = [each.task.unique_key for each in model.stopping.values()]
+        if task.awaits_turn or task.id in model.stopping or (task.unique_key and task.unique_key in keys):
+            return "an earlier run has not stopped"
+        others = (
+            [each for each in model.list_attempts() if each.task is not task]
+            if request.options or model.store.namespaces.records
+            else []
+        )
+        settings = model.store.namespaces.records.get(namespace)
+        if settings and 0 < settings.running <= sum(each.task.request.namespace == namespace for each in others):
+            return "the quota of its namespace is used up"
+        info = model.sessions[peer].info
+        free = Counter(info.resources)
+        for attempt in [each for each in others if each.peer == peer]:
+            free.subtract(attempt.options.requires)
+        fits = all(free[name] >= amount for name, amount in options.requires.items())
+        return "" if fits and satisfies_all(peer, info, options.where) else "the peer does not suit it"
+
+    def _is_throttled(self, task: TaskModel, throttle: Throttle) -> bool:
+        key = task.request.namespace, throttle.key
+        limits = self._limits[key]
+        holders = self.model.list_throttle_holders(*key)
+        others = len(holders - {task.id}) if task.state is RUNNING else len(holders)
+        recent = [start for start in self._starts[key] if start > self.model.elapsed - limits.per_ms]
+        self._starts[key] = recent
+        return 0 < limits.running <= others or 0 < min(limits.starts, throttles.MAX_STARTS) <= len(recent)
+
+    def _set_limits(self, task: TaskModel) -> None:
+        if task.throttle is not None:
+            self._put_limits((task.request.namespace, task.throttle.key), task.throttle)
+
+    def _adopt_limits(self, task: TaskModel) -> None:
+        """Copy the limits after an offline result, which sets them only if it revives its task."""
+        for key in [(task.request.namespace, each.key) for each in (task.throttle, task.options.throttle) if each]:
+            if record := self.model.store.throttles.records.get(key):
+                self._put_limits(key, Throttle(record.key, record.running, record.starts, record.per_ms))
+
+    def _put_limits(self, key: tuple[str, str], limits: Throttle) -> None:
+        if self._limits.setdefault(key, limits) != limits:
+            self._limits[key] = limits
+            self._starts[key] = []
+            self._unknown_starts[key] = self.model.elapsed
+
+    def on_event(self, event: Event) -> None:
+        """Check the start of an attempt. This rule runs before `Workflows`, which lets a workflow hold its throttle."""
+        if not isinstance(event, TaskEvent):
+            return
+        model, task = self.model, self.model.tasks[event.task]
+        while event.kind == "running" and task in self._claimed:
+            self._adopt_throttle(self._claimed.pop(0))
+        key = task.request.namespace, task.throttle.key if task.throttle else ""
+        if event.kind in ("submitted", "retried", "debounced"):
+            self._set_limits(task)
+        elif event.kind == "reconciled":
+            self._adopt_limits(task)
+        if (
+            event.kind == "withdrawn"
+            and task.queued_throttle
+            and self._limits[key].per_ms >= throttles.REFUNDED_WINDOW_MS
+        ):
+            self._starts[key] = self._starts[key][1:]
+        if event.kind in ("running", "reconciled"):
+            self.require(event.fence > model.last_fence, "the fencing token {} is not the highest", event.fence)
+            model.last_fence = event.fence
+        if event.kind != "running" or task.is_adopted:
+            return
+        obstacle = self._find_obstacle(task, event.peer)
+        self.require(not obstacle, "task {} has started although {}", task.id, obstacle)
+        rivals = [each for each in model.list_key_holders(task.unique_key, task.id) if each.state is RUNNING]
+        is_alone = task.is_failing or all(each.is_failing or each.was_adopted for each in rivals)
+        self.require(is_alone, "task {} runs beside another task with its unique key", task.id)
+        running = sum(each.peer == event.peer for each in model.running.values())
+        self.require(
+            running <= model.sessions[event.peer].slots, "peer {} has no slot for task {}", event.peer, task.id
+        )
+        if throttle := task.queued_throttle:
+            self.require(not self._is_throttled(task, throttle), "task {} exceeds its throttle", task.id)
+            self._starts[key].append(model.elapsed)
+
+    def when_settled(self) -> None:
+        model = self.model
+        ready = [task for task in model.live.values() if task.state is READY]
+        for task in ready:
+            _note_admission(model, task)
+        self._check_priorities()
+        if not ready or len(ready) > MAX_COMPARED or self._has_other_obstacles():
+            return
+        self._check_admitted(ready)
+        for peer, session in model.sessions.items():
+            offered = model.machine.ready_for(model.machine.sessions[peer], len(ready))
+            served = [task for task in ready if task.current_handler in session.info.handlers]
+            startable = {task.id for task in served if not self._find_obstacle(task, peer)}
+            expected = {task for task in startable if not model.live[task].queued_throttle}
+            is_right = expected <= {record.id for record in offered} <= startable
+            self.require(is_right, "peer {} is not offered exactly the tasks {}", peer, sorted(startable))
+            self._check_order(offered)
+
+    def _check_admitted(self, ready: list[TaskModel]) -> None:
+        """Check that a throttle with room admits one of its tasks."""
+        model = self.model
+        stopping = [each.task.unique_key or each.task.id for each in model.stopping.values()]
+        queues = defaultdict[tuple[str, str], list[TaskModel]](list)
+        for task in ready:
+            if (
+                (throttle := task.queued_throttle)
+                and not task.awaits_turn
+                and (task.unique_key or task.id) not in stopping
+            ):
+                queues[task.request.namespace, throttle.key].append(task)
+        for key, tasks in queues.items():
+            limits = self._limits[key]
+            is_uncertain = (
+                limits.starts and self._unknown_starts.get(key, -limits.per_ms) > model.elapsed - limits.per_ms
+            )
+            is_held_back = all(
+                model.store.throttle_index.is_waiting(model.store.tasks.records[task.id]) for task in tasks
+            )
+            is_right = is_uncertain or not is_held_back or self._is_throttled(tasks[0], limits)
+            self.require(is_right, "the throttle {} has room, but admits no task", key)
+
+    def _check_priorities(self) -> None:
+        """Check that a task inherits no priority from dependents that have ended, or have lost that priority."""
+        records = self.model.store.tasks.records
+        for task in self.model.live:
+            record, dependents = records[task], self.model.dependents.get(task, ())
+            if effective_priority(record) > record.priority and len(dependents) <= MAX_COMPARED:
+                highest = max([effective_priority(records[each]) for each in dependents], default=record.priority)
+                self.require(effective_priority(record) <= highest, "task {} has an outdated inherited priority", task)
+
+    def _check_order(self, offered: list[Task]) -> None:
+        """Check that each queue is sorted by priority, and then by the start of workflows or by the time of waiting."""
+        queues = defaultdict[tuple[str, str], list[Task]](list)
+        for record in offered:
+            queues[record.namespace, record.queue].append(record)
+        for records in queues.values():
+            for first, second in pairwise(records):
+                is_sorted = sort_priority(first) >= sort_priority(second)
+                self.require(is_sorted, "task {} goes before the higher priority of task {}", first.id, second.id)
+            plain = [self._sort_key(record) for record in records if not self._has_own_place(record)]
+            self.require(plain == sorted(plain), "the tasks of a queue are not in the order of their waiting time")
+        for record in offered:
+            has_waited = self.model.live[record.id].ready_at < self.model.elapsed - PROMOTION_AGE_MS
+            is_early = sort_priority(record) == PROMOTED and not has_waited and not priority_offset_of(record)
+            self.require(not is_early, "task {} was promoted without waiting", record.id)
+
+    def _has_own_place(self, record: Task) -> bool:
+        """Return whether a workflow, a plugin, a deadline or a dependent may move a task within its priority."""
+        runtime = record.runtime or EMPTY_RUNTIME
+        has_plugin = record.options is not None and record.options.priority_offset_ms is not None
+        is_urgent = record.deadline_ms or runtime.inherited != EMPTY_RUNTIME.inherited
+        return bool(has_plugin or is_urgent or record.lineage or runtime.workflow_role or runtime.plans)
+
+    def _sort_key(self, record: Task) -> tuple[int, int, int]:
+        task = self.model.live[record.id]
+        penalty_ms = min(task.failures, MAX_PENALIZED_FAILURES) * FAILURE_PENALTY_MS
+        return -sort_priority(record), task.ready_at + penalty_ms, task.seq

@@ -1,1 +1,0 @@
-"""Seeded generators of random commands for state machine tests."""
