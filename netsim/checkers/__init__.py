@@ -109,6 +109,7 @@ from quorate.netsim.checkers.retention import (
     RetentionKept,
 )
 from quorate.netsim.checkers.retries import RetriesAdmitted, RetriesRepeatNothing
+from quorate.netsim.checkers.rules import SharedRules
 from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
@@ -269,6 +270,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     ConflictResolutionChecker,
     BlobsSettle,
     ErasureCompletes,
+    SharedRules,
 )
 """The checkers for the simulator's own workloads. If several would fail, the first one reports the violation."""
 WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (
@@ -285,6 +287,7 @@ WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (
     *_PROGRESS_CHECKERS,
     DeadlinesEnforced,
     LineageRecorded,
+    SharedRules,
 )
 """The checkers for a scenario that has only workflows (`Conditions.workflows_only`)."""
 RETENTION_CHECKERS: tuple[type[Checker], ...] = (
@@ -297,8 +300,25 @@ RETENTION_CHECKERS: tuple[type[Checker], ...] = (
     OneResponse,
     NoFalseAlarm,
     *_PROGRESS_CHECKERS,
+    SharedRules,
 )
 """The checkers for a scenario in which tasks expire early (`Conditions.has_small_history`)."""
+UNDISTURBED_CHECKERS: tuple[type[Checker], ...] = (
+    KeysRemembered,
+    RetriesAdmitted,
+    ScriptsFollowed,
+    SignalsDeliveredOnce,
+    SignalsSentOnce,
+    StartSignalsDelivered,
+    UpdatesAnswered,
+    WorkflowOrder,
+    WorkflowsTakeTurns,
+)
+"""The checkers that a scenario with the operation `intervene` omits.
+
+They assume that only a workflow's own client signals, cancels or retries it, and that nobody purges it or changes the
+priority of its calls.
+"""
 RAFT_CHECKERS: tuple[type[Checker], ...] = (
     *_LOG_CHECKERS,
     DurableClaims,
@@ -348,8 +368,8 @@ APPLICATION_CHECKERS: tuple[type[Checker], ...] = (
 )
 """The checkers that hold for any use of the cluster, such as a test of an application.
 
-Each of the other checkers either reads what only the simulator's clients and workers record, or assumes something
-that an application need not satisfy:
+`SharedRules` holds too, but would slow down every test. Each of the other checkers either reads what only the
+simulator's clients and workers record, or assumes something that an application need not satisfy:
 
 - `TasksFinish`, `NoStarvation` and `OfflineResultsAccounted`: every task can run and finishes.
 - `ExpiryEnforced`: no task with `expires` waits in an outbox.

@@ -76,6 +76,8 @@ class PublishedInOrder(Checker):
             if task.state is State.SUCCEEDED and final.value < execution.published:
                 raise self.violation(f"workflow {task.id} succeeded without publishing {execution.published}")
         for task_id, seen in self._seen.items():
+            if task_id in self.record.purge_requested:
+                continue  # The retry of its parent may have given its ID to a new workflow.
             decreases = Counter[str]()
             for position, (old, new) in enumerate(pairwise(seen)):
                 decreases.update([name for name in old.keys() & new.keys() if new[name].value < old[name].value])

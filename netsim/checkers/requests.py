@@ -189,14 +189,14 @@ def _last_expiry(leader: Raft) -> int:
 class Linearizable(Checker):
     """Checks the operations on tasks, by idempotency key.
 
-    Tasks that are purged or that a time limit may cancel are excluded, because the sequential specification has neither
-    purges nor deadlines. Other checkers cover those tasks.
+    Tasks that are purged, or that a time limit or an operator may change, are excluded, because the sequential
+    specification has none of these. Other checkers cover those tasks.
     """
 
     _checked: int = 0
 
     def end(self) -> None:
-        excluded = self.record.purged_keys | self.record.self_cancelling_keys
+        excluded = self.record.purged_keys | self.record.unmodelled_keys
         entries = (entry for entry in self.record.history if entry.f in SUBMISSIONS.signatures)
         self._check(SUBMISSIONS, [entry for entry in entries if entry.key not in excluded])
 

@@ -36,11 +36,11 @@ class OneResult(TaskEventChecker):
         if event.kind in ("running", "reconciled"):
             self._running[event.task] = event.fence
             self._ended.pop(event.task, None)  # An offline result may replace the outcome.
-        elif event.kind == "retried":
+        elif event.kind in ("retried", "submitted"):  # The retry of a workflow submits a purged call again.
             self._ended.pop(event.task, None)
         elif event.state in TERMINAL_STATES:
             self._check_end(event)
-        elif event.state is not State.RUNNING and event.kind != "submitted":
+        elif event.state is not State.RUNNING:
             self._running.pop(event.task, None)
 
     def _check_end(self, event: TaskEvent) -> None:

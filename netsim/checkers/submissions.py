@@ -119,7 +119,7 @@ class NoDuplicates(TaskEventChecker):
     def on_task_event(self, event: TaskEvent) -> None:
         if event.kind != "submitted":
             return
-        if event.task in self._ids:
+        if event.task in self._ids and event.task not in self.record.purge_requested:
             raise self.bad_entry(f"accepts task {event.task}, which was accepted before")
         self._ids.add(event.task)
         key = event.record.key
@@ -175,7 +175,7 @@ class UniqueWhilePending(LedgerChecker):
     def end(self) -> None:
         first: dict[str, TaskId] = {}
         for key, task, sent_at, _, _ in self.record.unique_responses:
-            if first.setdefault(key, task) != task:
+            if first.setdefault(key, task) != task and first[key] not in self.record.purge_requested:
                 raise self.violation(f"the request {key!r} first returned task {first[key]} and later {task}")
             if self._ended_at.get(task, sent_at + 1) <= sent_at:
                 raise self.violation(f"the request {key!r} returned task {task}, which had already finished")

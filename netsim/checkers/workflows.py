@@ -239,7 +239,8 @@ class SagasCompensate(Checker):
 
 
 def _is_abort(event: JournalEvent) -> bool:
-    has_failed = isinstance(event, Ended) and event.error is not None and event.retry_ms is None
+    """Return whether an event is a cancellation, or the end of a call that has failed or was cancelled."""
+    has_failed = isinstance(event, Ended) and event.result is None and event.retry_ms is None
     return has_failed or isinstance(event, CancelRequested)
 
 

@@ -177,6 +177,7 @@ CONTROL_TEXT = {
     "submit_unique": "submit {key} with a unique key",
     "set_namespace": "set the quotas of namespace {key}",
     "prioritize": "change the priority of {key}",
+    "intervene": "apply {key}",
     "kv_put": "write the key {key}",
     "kv_get": "read the key {key}",
     "roll_out": "roll out version 2 of {key}",

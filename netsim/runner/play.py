@@ -13,13 +13,19 @@ from contextlib import contextmanager
 
 import msgspec
 
-from quorate.netsim.checkers import ALL_CHECKERS, RAFT_CHECKERS, RETENTION_CHECKERS, WORKFLOW_CHECKERS
+from quorate.netsim.checkers import (
+    ALL_CHECKERS,
+    RAFT_CHECKERS,
+    RETENTION_CHECKERS,
+    UNDISTURBED_CHECKERS,
+    WORKFLOW_CHECKERS,
+)
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, detect_busy_loop
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.report.transcript import format_transcript
 from quorate.netsim.runner.swarm import expand_load
-from quorate.netsim.scenario.scenario import Conditions, Scenario
+from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.trace import Trace, TraceEvent
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.workload.clients import SimClients
@@ -125,14 +131,15 @@ def play(
     clients = SimClients(world)
     if scenario.conditions.raft_only:
         detect_busy_loop(world)
-    monitor = InvariantMonitor(world, clients.record, _select_checkers(scenario.conditions))
+    expanded = expand_load(scenario)
+    monitor = InvariantMonitor(world, clients.record, _select_checkers(expanded))
     check = OK
     text = ""
     at = 0.0
     try:
         for observe in observers:
             observe(world)
-        _play(world, expand_load(scenario), clients, monitor)
+        _play(world, expanded, clients, monitor)
     except Violation as violation:
         check = violation.check
         text = violation.text
@@ -158,12 +165,16 @@ def play(
     )
 
 
-def _select_checkers(conditions: Conditions) -> Sequence[type[Checker]]:
+def _select_checkers(scenario: Scenario) -> Sequence[type[Checker]]:
+    conditions = scenario.conditions
     if conditions.raft_only:
         return RAFT_CHECKERS
+    checkers = WORKFLOW_CHECKERS if conditions.workflows_only else ALL_CHECKERS
     if conditions.has_small_history:
-        return RETENTION_CHECKERS
-    return WORKFLOW_CHECKERS if conditions.workflows_only else ALL_CHECKERS
+        checkers = RETENTION_CHECKERS
+    if any(operation.do == "intervene" for operation in scenario.operations):
+        return [checker for checker in checkers if checker not in UNDISTURBED_CHECKERS]
+    return checkers
 
 
 def record_run(scenario: Scenario, *, runtime: WorkflowRuntime | None = None, messages: bool = False) -> RunResult:

@@ -543,6 +543,24 @@ _RANGES = {
         keep_entries=(2, 6),
         conditions=replace(SMALL_PAGES, history_rows=120, failure_bytes=80_000, prunes_history=True),
     ),
+    "operators": Profile(
+        faults={**COMMON_FAULTS, "kill_at": 1.0, "power": 0.5, "transfer": 0.5, "evict": 1.0},
+        rate=(3.0, 5.0),
+        option_share=0.8,
+        controls={
+            "interventions": 15.0,
+            "workflows": 2.0,
+            "updates": 0.4,
+            "ignored_children": 0.3,
+            "schedules": 0.5,
+            "replaced_runs": 0.3,
+            "unique_keys": 0.7,
+            "debounce": 0.2,
+        },
+        snapshot_entries=(30, 400),
+        keep_entries=(5, 30),
+        conditions=Conditions(workflows=True, unknown_write_share=0.1, tombstone_bytes=2_000),
+    ),
     "crossed": Profile(faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
 }
 PROFILES = {name: replace(profile, name=name) for name, profile in _RANGES.items()}
@@ -557,7 +575,7 @@ def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     """
     candidates = [profile for profile in PROFILES.values() if profile.faults and not profile.conditions.sharded]
     candidates.remove(PROFILES["faulty-release"])  # It needs a peer with the previous release to stay available.
-    for name in ("retention", "expiring-backups"):  # The other workloads expect to find every task.
+    for name in ("retention", "expiring-backups", "operators"):  # The other workloads expect to find every task.
         candidates.remove(PROFILES[name])
     for name in ("staged-batches", "procedures"):  # They are newer than the seeds on which tests rely.
         candidates.remove(PROFILES[name])

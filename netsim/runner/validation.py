@@ -34,6 +34,7 @@ PARAMS_TAGS = {
     "set_namespace": "namespace",
     "kv_put": "kv",
     "prioritize": "priority",
+    "intervene": "intervention",
     "roll_out": "rollout",
     "acquire": "lock",
     "arrive": "barrier",
@@ -43,7 +44,7 @@ PARAMS_TAGS = {
     "backup": "backup",
 }
 """The `type` of the parameters of each operation that takes parameters."""
-KEYLESS_OPERATIONS = frozenset({"read", "list", "subscribe", "reopen_peer_session", "backup"})
+KEYLESS_OPERATIONS = frozenset({"read", "list", "subscribe", "reopen_peer_session", "backup", "intervene"})
 ROLES = ("leader", "follower", "all", "others")
 REMOVE = "remove the field"
 

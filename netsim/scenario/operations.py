@@ -115,6 +115,16 @@ class PriorityParams(StrictSpec, frozen=True, tag="priority"):
     priority: Priority = 0
 
 
+Intervention = Literal["cancel", "force", "retry", "release", "prioritize", "signal", "purge"]
+
+
+class InterventionParams(StrictSpec, frozen=True, tag="intervention"):
+    """What an operator does to a recent task of any kind. `force` cancels it by force, and `choice` is for `retry`."""
+
+    action: Intervention = "cancel"
+    choice: Literal["failure", "start"] | None = None
+
+
 class RolloutParams(StrictSpec, frozen=True, tag="rollout"):
     """A rollout of handler version 2 to a percentage of tasks.
 
@@ -335,6 +345,6 @@ class WorkflowParams(StrictSpec, frozen=True, tag="workflow"):
 OperationParams = (
     ScheduleParams | NamespaceParams | KvParams | PriorityParams | RolloutParams
     | LockParams | BarrierParams | VoteParams | CounterParams | OutboxParams
-    | UniqueParams | DeployParams | WorkflowParams | BackupParams
+    | UniqueParams | DeployParams | WorkflowParams | BackupParams | InterventionParams
 )  # fmt: skip
 """The type of `Operation.params`."""

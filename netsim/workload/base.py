@@ -41,6 +41,8 @@ class SharedState:
         known_values: The last version and value that was read or written, by (peer, key).
         first_sent_at: The applied log index when a submission with a unique key was first sent, by idempotency key.
         highest_fences: The highest fencing token that the resource behind each lock has seen.
+        disturbed_roots: The root of each task on which the operation `intervene` has acted.
+        purged_unique_keys: The unique keys of the tasks that a client tried to purge.
         owner_records: Every record that the other shards have seen or created, for sending it again later.
     """
 
@@ -55,6 +57,8 @@ class SharedState:
     known_values: dict[tuple[str, str], tuple[int, int | None]] = field(default_factory=dict)
     first_sent_at: dict[str, int] = field(default_factory=dict)
     highest_fences: dict[PrimitiveKey, int] = field(default_factory=dict)
+    disturbed_roots: set[TaskId] = field(default_factory=set)
+    purged_unique_keys: set[str] = field(default_factory=set)
     owner_records: list[OwnerRecord] = field(default_factory=list)
 
     def next_number(self, counter: str) -> int:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import (
     ActivateShard,
+    Cancel,
     Command,
     DeleteSchedule,
     MakeReady,
@@ -23,10 +24,12 @@ from quorate.netsim.workload.backups import BackupClient
 from quorate.netsim.workload.base import SharedState, SimClient
 from quorate.netsim.workload.coordination.barriers import BarrierClient, CounterClient, VoteClient
 from quorate.netsim.workload.coordination.locks import LockClient
+from quorate.netsim.workload.operators import Operator
 from quorate.netsim.workload.slow_clients import SlowSubscriber, SlowWaiter
 from quorate.netsim.workload.submissions import OutboxClient, UniqueKeyClient
 from quorate.netsim.workload.tasks import TaskClient
 from quorate.netsim.workload.workflows import UpdateClient, WorkflowClient
+from quorate.netsim.world.workflows import WORKFLOWS
 
 BURST_GAP_S = 0.005
 """The time between the session requests of a burst, which gives each one its own log entry."""
@@ -36,6 +39,8 @@ READY_QUARANTINED_AFTER_S = 15.0
 """Time from the end of the workload until the cluster has recorded every peer failure."""
 DELETE_SCHEDULES_AFTER_S = 6.0
 """Time from the end of the workload until the cluster has processed every overdue scheduled run."""
+CANCEL_DISTURBED_AFTER_S = 10.0
+"""Time from the end of the workload until most workflows that can end by themselves have done so."""
 CLEANUP = "cleanup of pauses, quotas and schedules has not finished"
 
 ADMINISTRATIVE: dict[str, type[SimClient]] = {
@@ -56,6 +61,7 @@ CLIENTS: dict[str, type[SimClient]] = {
     "send_updates": UpdateClient,
     "submit_outbox": OutboxClient,
     "backup": BackupClient,
+    "intervene": Operator,
     "acquire": LockClient,
     "arrive": BarrierClient,
     "vote": VoteClient,
@@ -98,6 +104,8 @@ class SimClients(SharedState):
         if self.pending[CLEANUP]:
             self._clean_up(self.world.now + DELETE_SCHEDULES_AFTER_S, 0)
         self.world.after(READY_QUARANTINED_AFTER_S, self._ready_quarantined)
+        if self.disturbed_roots:
+            self.world.after(CANCEL_DISTURBED_AFTER_S, self._cancel_disturbed)
 
     def outstanding(self) -> str:
         """Describe what the clients are still waiting for, or return an empty string."""
@@ -124,6 +132,13 @@ class SimClients(SharedState):
         if leader := self.world.leader():
             for task in [task for task in leader.machine.tasks.values() if task.reason == "quarantined"]:
                 self._propose(leader, [MakeReady(task.id)])
+
+    def _cancel_disturbed(self) -> None:
+        """Cancel the workflows that an operator has disturbed. A retry can outlive the client that was to end one."""
+        self.world.after(CLEANUP_INTERVAL_S, self._cancel_disturbed)
+        if leader := self.world.leader():
+            tasks = [task for task in leader.machine.tasks.values() if task.handler in WORKFLOWS]
+            self._propose(leader, [Cancel(task.id) for task in tasks if task.id in self.disturbed_roots])
 
     def _clean_up(self, schedules_at: float, clean_checks: int) -> None:
         leader = self.world.leader()

@@ -24,6 +24,7 @@ from quorate.consensus.protocol.commands import (
     StartErasure,
     TriggerSchedule,
 )
+from quorate.consensus.replica.keys import build_record_purges
 from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.checkers.core.client_record import (
     ClientHistoryEntry,
@@ -79,25 +80,32 @@ class ControlClient(SingleRequestClient):
     def send(self, connection: Connection) -> None:
         task = self.shared.accepted.get(self.key)
         if self.operation.do == "purge":
-            self._purge(connection, task)
+            self.purge(connection, task)
         elif command := _build_command(self.operation, connection.peer, task):
             connection.propose(command)
 
-    def _purge(self, connection: Connection, task: TaskId | None) -> None:
-        """Permanently delete a finished task, then resubmit it with its idempotency key and erase the old one."""
+    def purge(self, connection: Connection, task: TaskId | None) -> None:
+        """Permanently delete a finished task, then erase it and repeat the operation `submit` that had its key."""
         peer = connection.peer
         record = self.record
         if task is None or (found := peer.find(task)) is None or not found.end_seq or not peer.replica.history_complete:
             return
         record.purge_requested.add(task)
-        record.purged_keys.add(self.key)
+        record.purged_keys.add(found.key)
+        if found.options is not None:
+            self.shared.purged_unique_keys.add(found.options.unique_key)
 
         def on_response(outcome: Outcome, index: int) -> None:
-            if isinstance(outcome, Done) and outcome.value == [""]:
+            if not isinstance(outcome, Done) or outcome.value != [""]:
+                return
+            if found.lineage is None:  # The retry of a workflow gives the ID of a purged call to a new task.
                 record.purged[task] = ObservedPurge(index, len(record.requests), len(record.history))
-                TaskClient(self.shared, self.shared.submitted[self.key], self.world.stream(f"anew {self.key}")).start()
-                peer.propose(StartErasure(), peer.now() + ERASURE_TIMEOUT_S, ignore)
+            if submission := self.shared.submitted.get(found.key):
+                TaskClient(self.shared, submission, self.world.stream(f"anew {found.key}")).start()
+            peer.propose(StartErasure(), peer.now() + ERASURE_TIMEOUT_S, ignore)
 
+        for command in build_record_purges(peer.replica, [found]):
+            connection.propose(command)
         connection.propose(PurgeTasks((purge_target(found),), peer.machine.index), on_response)
 
 

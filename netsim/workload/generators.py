@@ -15,6 +15,8 @@ from quorate.netsim.scenario.operations import (
     CounterParams,
     DeployParams,
     HandlerScript,
+    Intervention,
+    InterventionParams,
     KvParams,
     LockParams,
     NamespaceParams,
@@ -188,6 +190,9 @@ STOPS: tuple[tuple[float, WorkflowStop], ...] = (
 )  # fmt: skip
 CHOICES: tuple[tuple[float, RetryFrom | None], ...] = ((3, None), (1, "failure"), (1, "start"))
 RETRY_REQUESTS: tuple[tuple[float, Literal["single", "bulk", "call"]], ...] = ((2, "single"), (1, "bulk"), (1, "call"))
+INTERVENTIONS: tuple[tuple[float, Intervention], ...] = (
+    (1.5, "cancel"), (0.5, "force"), (3, "retry"), (1, "release"), (1, "prioritize"), (1, "signal"), (1.5, "purge"),
+)  # fmt: skip
 MAX_PAUSE_S = 1.5
 """The maximum duration of a generated pause."""
 MOVING_NAMESPACES = 4
@@ -414,6 +419,12 @@ def _priorities(rng: SeededEntropy, at: float, _count: int, _conditions: Conditi
     yield Operation(at=at, do="prioritize", key=f"k{1 + int(at * 10)}", params=PriorityParams(priority=rng.below(100)))
 
 
+def _interventions(rng: SeededEntropy, at: float, _count: int, _conditions: Conditions) -> Iterator[Operation]:
+    action = rng.weighted_choice(INTERVENTIONS)
+    choice = rng.weighted_choice(CHOICES) if action == "retry" else None
+    yield Operation(at=at, do="intervene", params=InterventionParams(action, choice))
+
+
 def _kv(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
     key = f"v{rng.below(4)}"
     if rng.with_probability(0.35):
@@ -509,6 +520,7 @@ GENERATORS: dict[str, OperationGenerator] = {
     "tenants": _tenants,
     "pauses": _pauses,
     "priorities": _priorities,
+    "interventions": _interventions,
     "kv": _kv,
     "purges": _purges,
     "backups": _backups,

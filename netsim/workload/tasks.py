@@ -61,7 +61,7 @@ class TaskClient(SimClient):
         connection.request.ids = tuple(task.id for task in tasks)
         options = tasks[0].options
         if options is not None and (options.at_deadline == "cancel" or options.expires_in_ms or options.expires_at_ms):
-            self.record.self_cancelling_keys.add(self.key)
+            self.record.unmodelled_keys.add(self.key)
         peer.submit(connection.upload_arguments(tasks), connection.deadline, reply)
 
     def _read(self, connection: Connection, number: int, task: TaskId) -> None:

@@ -44,6 +44,7 @@ FINAL_REJECTIONS = (
 FAILURE_POLL_S = 0.02
 REPEAT_AFTER_S = 17.0
 """The time after which a key has left the replicated state, and is only in the history."""
+PURGED = Refused("not_found", "an operator has purged the workflow")
 UNFINISHED = "requests for workflows have not succeeded"
 
 Send = Callable[[Connection, Reply], None]
@@ -221,7 +222,9 @@ class WorkflowClient(SimClient):
 
     def _retry(self, connection: Connection, reply: Reply) -> None:
         found = connection.peer.find(self._task)
-        if found is None or found.state not in TERMINAL_STATES:
+        if found is None and self._task in self.record.purge_requested:
+            reply(PURGED, 0)
+        elif found is None or found.state not in TERMINAL_STATES:
             reply(Refused("no_quorum", "the client waits for the workflow to end"), 0)
         else:
             connection.peer.retry(self._task, connection.deadline, reply, f"retry of {self.key}")
@@ -303,11 +306,14 @@ class UpdateClient(WorkflowClient):
 
         def poll(connection: Connection, reply: Reply) -> None:
             update = find_update(connection.peer.replica, task, f"{self.key}/{number}")
-            if update is None or update.state == "pending":
+            # The outcome of an update is purged with the run that had it last, which may not be `task`.
+            if update is None and self.key in self.shared.purged_unique_keys:
+                reply(PURGED, 0)
+            elif update is None or update.state == "pending":
                 reply(Refused("no_quorum", "the client waits for the reply"), 0)
-                return
-            outcomes.add((update.state, update.result))
-            reply(Done(), 0)
+            else:
+                outcomes.add((update.state, update.result))
+                reply(Done(), 0)
 
         self._request(delay_s, poll)
 

@@ -20,8 +20,10 @@ from quorate.scheduling.model.hlc import next_stamp
 CHUNK_BYTES = 65_536
 
 
-def build_old_state(past: Past, wall_ms: int, level: int) -> StateMachine:
+def build_old_state(world: SimCluster, past: Past) -> StateMachine:
     """Return the state at `past.index` of a cluster that has issued about as many of all its numbers."""
+    wall_ms = world.wall_start_ms
+    level = world.settings_of(world.ids[0]).levels[1]
     store = Store()
     now = store.now
     store.counters.touch("")
@@ -40,7 +42,7 @@ def write_old_directories(world: SimCluster, past: Past) -> None:
     disks = {peer: f"{rng.getrandbits(128):032x}" for peer in world.initial_voters}
     settings = world.settings_of(world.ids[0])
     cluster = settings.cluster
-    state = build_old_state(past, world.wall_start_ms, settings.levels[1]).begin_snapshot()
+    state = build_old_state(world, past).begin_snapshot()
     writer = SnapshotWriter()
     snapshot = writer.begin(SnapshotHeader(cluster, past.index, past.term, initial_config(disks)))
     while chunk := state.chunk(CHUNK_BYTES):

@@ -24,6 +24,7 @@ from tests.consensus.raft import (
 from tests.consensus.replica import test_proposer
 from tests.mutation.mutants import MUTANTS as REGISTERED
 from tests.mutation.mutants.attempts import skip_snapshot_grants_while_finishing
+from tests.mutation.mutants.runner import disable_rules
 from tests.mutation.mutants.schedules import fire_occurrence_on_every_proposal
 from tests.netsim.integration import test_guarantees, test_regressions
 
@@ -237,6 +238,7 @@ def test_each_bug_that_breaks_a_guarantee_fails_the_test_paired_with_it(
     mutant: Mutant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mutant.apply(monkeypatch)
+    disable_rules(monkeypatch)
     with pytest.raises(mutant.raises, match=mutant.message):
         mutant.check()
 

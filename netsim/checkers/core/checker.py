@@ -89,6 +89,13 @@ class LedgerChecker(EntryChecker):
         """Check a task event of the log entry at `index`."""
 
 
+class CommitChecker(Checker):
+    """Examines the bytes of every applied log entry in order, after the `LedgerChecker`s have read that entry."""
+
+    def on_commit(self, index: int, term: int, payload: bytes) -> None:
+        """Check a log entry. `payload` begins with the entry's type, and is empty if the ledger has missed it."""
+
+
 class MessageChecker(Checker):
     """Examines each message between peers when it is sent."""
 

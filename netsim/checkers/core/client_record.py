@@ -298,8 +298,8 @@ class ClientRecord:
         """Tasks that a client tried to purge, whether or not it succeeded."""
         self.purged_keys: set[str] = set()
         """The idempotency keys of the tasks that a client tried to purge. A purge frees the key for a new task."""
-        self.self_cancelling_keys: set[str] = set()
-        """Idempotency keys of tasks that a deadline or expiry may cancel without a client request."""
+        self.unmodelled_keys: set[str] = set()
+        """Idempotency keys of tasks that a deadline, an expiry or an operator may change, unknown to `history`."""
         self.purged: dict[TaskId, ObservedPurge] = {}
         """Tasks whose purge was acknowledged."""
         self.lease_grants: list[LeaseGrant] = []

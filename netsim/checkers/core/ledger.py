@@ -13,7 +13,7 @@ One log entry can hold several commands. Checkers cannot see the state between t
 the changes within one entry.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -150,6 +150,8 @@ class Ledger(Invariant):
     commits: CommitTracker
     on_entry: Callable[[LedgerEntry], None]
     """Called for every log entry that has events or a command listed in `DECODED_COMMANDS`."""
+    on_commit: Sequence[Callable[[int, int, bytes], None]]
+    """Called afterwards, and for all other entries too, with the index, the term and the payload."""
     _flushed: dict[tuple[int, int], bytes] = {}
     """The payload of each flushed entry that has not been read yet, by index and term."""
     _proposers: dict[str, _ProposerState] = {}
@@ -174,15 +176,18 @@ class Ledger(Invariant):
         if applied <= self._published_index:
             return
         for index in range(self._published_index + 1, applied + 1):
-            self._publish(index)
+            committed = self.commits.committed.get(index)
+            term = 0 if committed is None else committed.term
+            raw = self._flushed.pop((index, term), b"")
+            self._publish(index, raw)
+            for on_commit in self.on_commit:
+                on_commit(index, term, raw)
         self._published_index = applied
         if len(self._flushed) > MAX_UNAPPLIED:
             for stale_key in [key for key in self._flushed if key[0] <= applied]:
                 del self._flushed[stale_key]
 
-    def _publish(self, index: int) -> None:
-        committed = self.commits.committed.get(index)
-        raw = self._flushed.pop((index, committed.term), b"") if committed is not None else b""
+    def _publish(self, index: int, raw: bytes) -> None:
         commands: list[Command] = []
         silent: list[str] = []
         if raw[:1] == REGULAR:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from quorate.consensus.protocol import codec
-from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, MessageChecker
+from quorate.netsim.checkers.core.checker import Checker, CommitChecker, LedgerChecker, MessageChecker
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.commits import CommitTracker, ProgressTracker
 from quorate.netsim.checkers.core.durable_log import FIRST_INDEX, DurableLog
@@ -35,7 +35,8 @@ class InvariantMonitor:
         past = world.conditions.past
         commits = CommitTracker(progress, logs, first_index=past.index if past else FIRST_INDEX)
         checkers = [cls(world, record, progress, event_log, logs, commits) for cls in classes]
-        scheduled = [commits, *checkers, Ledger(progress, event_log, commits, self._on_entry)]
+        on_commit = [checker.on_commit for checker in checkers if isinstance(checker, CommitChecker)]
+        scheduled = [commits, *checkers, Ledger(progress, event_log, commits, self._on_entry, on_commit)]
         self.checkers = [progress, event_log, *scheduled]
         self._steps = {
             trigger: [checker.step for checker in scheduled if checker.trigger in (trigger, IMPLIED.get(trigger))]

@@ -252,7 +252,7 @@ _ALL = (
         "",
         ("task_with_two_dependencies",),
         (("plain", 0),),
-        checkers=[("tasks_finish", runs.QUIET)],
+        checkers=[("tasks_finish", runs.QUIET), ("shared_rules", runs.QUIET)],
     ),
     Mutant(attempts.drop_history_row, "", (), (("plain", 0),), checkers=[("histories_equal", runs.QUIET)]),
     Mutant(attempts.drop_retry_timer, "", ("automatic_retry_after_backoff",), (("plain", 0),)),

@@ -13,6 +13,7 @@ from multiprocessing import get_context
 import msgspec
 
 from quorate.netsim.checkers.core.liveness import detect_busy_loop
+from quorate.netsim.checkers.rules import SharedRules
 from quorate.netsim.runner.play import play
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import generate_scenario
@@ -20,7 +21,7 @@ from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.violation import Violation
 from quorate.testing.scripted import serve_scripts
 from tests.mutation.mutants.registry import MUTANTS, Mutant
-from tests.mutation.patch import Patch
+from tests.mutation.patch import Patch, Patcher
 from tests.mutation.scenarios import SCENARIOS
 from tests.mutation.scenarios.harness import SETUP
 
@@ -58,6 +59,12 @@ class MutantResult(msgspec.Struct, frozen=True, kw_only=True):
     def is_stale(self) -> bool:
         """Whether the error shows that the mutant no longer fits the code that it patches, which detects no bug."""
         return any(name in self.text for name in ("AttributeError", "NameError", "TypeError"))
+
+
+def disable_rules(patch: Patcher) -> None:
+    """Let a test show that a particular checker detects a bug, which the shared rules would often report earlier."""
+    for method in ("on_commit", "end"):
+        patch.setattr(SharedRules, method, lambda *_: None)
 
 
 def search_all(

@@ -8,6 +8,7 @@ from quorate.consensus.replica import lookup
 from quorate.netsim.runner.loader import load_scenario
 from quorate.netsim.runner.play import play
 from quorate.testing.scripted import serve_scripts
+from tests.mutation.mutants.runner import disable_rules
 
 pytestmark = pytest.mark.slow
 
@@ -19,6 +20,7 @@ def test_key_may_be_reused_after_its_task_has_expired_early() -> None:
 
 
 def test_key_may_not_be_reused_before_its_task_expires_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    disable_rules(monkeypatch)
     find = lookup._find_by_key
     monkeypatch.setattr(lookup, "_find_by_key", lambda replica, new: None if new.key == "k24/2" else find(replica, new))
 

@@ -1,6 +1,7 @@
 """Tests that every checker detects an injected bug and accepts a correct run.
 
-Each case injects one bug, runs one scenario with all checkers, and requires the named checker to fail first.
+Each case injects one bug, runs one scenario with all checkers, and requires the named checker to fail first. The shared
+rules take part only in their own cases.
 """
 
 import re
@@ -14,6 +15,8 @@ from quorate.netsim.checkers.core.client_record import ClientRecord, ObservedRea
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
 from quorate.netsim.checkers.requests import ReadsSeeAcknowledged
+from quorate.netsim.checkers.rules import SharedRules
+from quorate.netsim.rules.rule import Rule
 from quorate.netsim.runner.play import play, record_run
 from quorate.netsim.runner.profiles import PROFILES
 from quorate.netsim.runner.swarm import expand_load, generate_scenario
@@ -27,6 +30,7 @@ from quorate.testing.scripted import serve_scripts
 from tests.mutation import runs
 from tests.mutation.mutants import MUTANTS, Mutant, catch, replication
 from tests.mutation.mutants.registry import RAFT_PROFILE, SCRIPTED, Run
+from tests.mutation.mutants.runner import disable_rules
 from tests.mutation.scenarios.scheduler import SHARED_THROTTLE, SIGNALLED_CHILDREN
 
 SCENARIOS = (
@@ -121,8 +125,13 @@ def short_convergence_timeout(request: pytest.FixtureRequest, monkeypatch: pytes
 def test_expected_checker_detects_injected_bug(
     checker: str, mutant: Mutant, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    expected = {checker}
+    if checker == SharedRules.name:
+        expected = {rule.name() for rule in Rule.__subclasses__()}
+    else:
+        disable_rules(monkeypatch)
     if run == SCRIPTED:
-        assert catch(mutant.name).check == checker
+        assert catch(mutant.name).check in expected
         return
     mutant.apply(monkeypatch)
     if run == RAFT_PROFILE:
@@ -132,7 +141,7 @@ def test_expected_checker_detects_injected_bug(
     else:
         violation = play(run, runtime=serve_scripts).violation
     assert violation is not None, "no checker detected the bug"
-    assert violation.check == checker, str(violation)
+    assert violation.check in expected, str(violation)
 
 
 @pytest.mark.slow
