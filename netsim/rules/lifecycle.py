@@ -223,7 +223,7 @@ class TaskLifecycle(Rule):
         holders = model.list_key_holders(key)
         if is_new:
             model.newest_with_key[key] = task.id
-            task.awaits_turn = any(each.awaits_turn for each in holders)
+            task.awaits_turn = len(holders) > 1 or any(each.awaits_turn for each in holders)
             if holders and holders[-1].options.debounce_ms:
                 holders[-1].is_superseded = True
         elif holders and not task.is_adopted:

@@ -503,7 +503,9 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
     if holder.options is not None and holder.options.debounce_ms:
         store.tasks.touch(latest)
         runtime_of(holder).successor_seq = task.seq
-    if key in store.unique_keys.waiting:  # A manual retry waits for the key, so this task joins the queue behind it.
+    # If a manual retry waits for the key, this task joins the queue behind it. It also queues if the key has several
+    # holders, because it depends only on the latest, whose failure handler can end before an earlier holder.
+    if key in store.unique_keys.waiting or len(store.unique_keys.holders[key]) > 1:
         runtime_of(task).key_turn = task.seq  # This is the task's place in that queue.
 
 

@@ -115,6 +115,18 @@ def test_task_that_failed_before_its_first_attempt_is_not_replaced(log: LogHarne
     assert log.submit(debounced(2)) == [id_of(2)]
 
 
+def test_task_does_not_overtake_a_running_one_when_the_task_between_them_times_out(log: LogHarness) -> None:
+    start_first(log)
+    log.submit(debounced(2, replace(OPTIONS, total_timeout_ms=50, on_failure=HandlerCall("h", b"{}"))))
+    log.wait(50)
+    log.submit(debounced(3))
+    log.run(2)
+    log.wait(100)
+    assert (log.state(2), ready_head(log.machine, ["h"], 1)) == ("failed", [])
+    log.succeed(1)
+    log.run(3)
+
+
 def test_repeated_requests_neither_restore_older_arguments_nor_postpone(log: LogHarness) -> None:
     for number in (1, 2, 3):
         log.submit(debounced(number, key=f"k{number}", digest=b"%d" % number))
