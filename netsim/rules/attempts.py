@@ -59,6 +59,11 @@ class AttemptOutcomes(Rule):
         else:
             outcome = self._predict(task, ops[0])
         model.expect(task, with_fields(outcome, revokes=False) if command.is_running and not has_effects else outcome)
+        if isinstance(op := ops[0], c.Requeue) and op.group_size:
+            yield None
+            record = model.store.find_task(task.id)
+            is_kept = record and record.runtime and record.runtime.group_size == op.group_size
+            self.require(is_kept, "task {} is no longer suspected of ending its worker", task.id)
 
     def _predict(self, task: TaskModel, op: c.OutcomeOp) -> Change:
         model = self.model
@@ -220,11 +225,13 @@ class PeerSessions(Rule):
         session = model.sessions.get(peer)
         declared = {each.name: each for each in info.declared if each.name in info.handlers}
         throttles = {name: (handler := model.machine.handlers.get(name)) and handler.throttle for name in declared}
+        id_key = model.store.now.id_key or command.id_key
         yield {
             "superseded": session is not None and session.incarnation > command.incarnation,
             "too_many_sessions.peer": session is None and len(model.sessions) >= leases.MAX_SESSIONS,
             "too_many_handlers": len(model.machine.handlers.keys() | info.handlers) > leases.MAX_HANDLERS,
         }
+        self.require(model.store.now.id_key == id_key, "the IDs are not derived from the secret of the first session")
         if session is not None and session.incarnation != command.incarnation:
             self._lose(peer, "replaced")
         if peer not in model.sessions:

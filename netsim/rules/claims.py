@@ -116,6 +116,7 @@ class Claims(Rule):
             if fence:
                 self.require(model.live.get(task_id) in current, "the outdated claim of task {} has succeeded", task_id)
                 task = model.live[task_id]
+                self.require(not model.is_due(task.expiry), "task {} has started after its expiry", task_id)
                 timeout_ms = task.request.timeout_ms
                 timeout_at = timeout_ms and model.elapsed + timeout_ms + model.store.bounds.attempt_grace_ms
                 fields = {"attempts": task.attempts + 1, "fence": int(fence), "peer": command.peer, "expiry": None}
@@ -252,6 +253,8 @@ class Claims(Rule):
         for task in ready:
             _note_admission(model, task)
         self._check_priorities()
+        for task in [task for task in ready[:MAX_COMPARED] if task.parent and task.queued_throttle]:
+            self.require(not self._is_in_knot(task), "task {} waits for its throttle forever", task.id)
         if not ready or len(ready) > MAX_COMPARED or self._has_other_obstacles():
             return
         self._check_admitted(ready)
@@ -263,6 +266,26 @@ class Claims(Rule):
             is_right = expected <= {record.id for record in offered} <= startable
             self.require(is_right, "peer {} is not offered exactly the tasks {}", peer, sorted(startable))
             self._check_order(offered)
+            claimable = {task.id for task in ready if self._is_claimable(task, peer)}
+            is_right = claimable == {record.id for record in offered}
+            self.require(is_right, "peer {} plans for {}, which are not the tasks that it may claim", peer, claimable)
+
+    def _is_claimable(self, task: TaskModel, peer: str) -> bool:
+        pools = self.model.machine.claimable.pools_of(self.model.store.tasks.records[task.id])
+        return any(pool.peer == peer for pool in pools)
+
+    def _is_in_knot(self, task: TaskModel) -> bool:
+        """Return whether a call waits for a full throttle that only its own waiting workflow holds."""
+        model, throttle = self.model, task.queued_throttle
+        caller = model.find_caller(task)
+        return (
+            caller is not None
+            and throttle is not None
+            and self._limits[task.request.namespace, throttle.key].running == 1
+            and _list_awaited(model, task) == [caller.id]
+            and _list_awaited(model, caller) == [task.id]
+            and not (caller.abandoned or task.abandoned)
+        )
 
     def _check_admitted(self, ready: list[TaskModel]) -> None:
         """Check that a throttle with room admits one of its tasks."""

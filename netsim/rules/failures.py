@@ -259,7 +259,8 @@ class FailureReports(Rule):
         expected = len(lost), sum(task.state is HELD for task in lost), sorted(task.id for task in waiting), plan
         actual = report.lost, report.quarantined, report.open, report.plan
         has_times = (bool(report.recovered_elapsed), bool(report.expected_ms)) == (not waiting, plan == "elsewhere")
-        self.require(actual == expected and has_times, "report {} has {} instead of {}", number, actual, expected)
+        self.require(actual == expected, "report {} has {} instead of {}", number, actual, expected)
+        self.require(has_times, "report {} has the wrong recovery times", number)
         self._open |= {task.id: number for task in waiting}
         self._open_counts[number] = len(waiting)
 

@@ -3,6 +3,7 @@
 from collections import Counter
 
 from quorate.consensus.fsm.history.retention import footprint_of
+from quorate.consensus.fsm.records.history import EarlyExpiry
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.netsim.rules.model import FAILED, SUCCEEDED, Model, TaskModel
@@ -27,6 +28,10 @@ class History(Rule):
         """The rows whose retention period has ended under any limits that have applied."""
         self._gone: set[int] = set()
         self._evicted: set[ShareId] = set()
+        self._usage: dict[ShareId, tuple[int, int]] = {}
+        """The tasks and the bytes of each share after the previous step, and with the rows of the current one."""
+        self._expiries: list[EarlyExpiry] = []
+        """The reports of the current log entry that have been checked."""
         self._countdown = 0
 
     def on_event(self, event: Event) -> None:
@@ -51,7 +56,11 @@ class History(Rule):
             for row in [row for row in output.history_rows if row.end_seq > self._last_seq]:
                 self._add(row)
             self._last_seq = model.store.now.end_seq
-        self._evicted.update((each.is_failure, each.namespace) for each in output.expired_early)
+        for expiry in output.expired_early:
+            if not any(expiry is each for each in self._expiries):
+                self._check_eviction(expiry)
+        self._expiries = list(output.expired_early)
+        self._usage = {key: (each.tasks, each.size_bytes) for key, each in model.machine.history_shares.items()}
         for end_seq in output.purged:
             if end_seq not in model.deleted:
                 is_asked = end_seq in self._may_delete or model.is_reconciling or model.may_evict_blobs
@@ -63,6 +72,21 @@ class History(Rule):
             )
         self._may_delete.clear()
 
+    def _check_eviction(self, expiry: EarlyExpiry) -> None:
+        """Rows expire early only if their pool is full, and only in the namespace that uses most of it."""
+        key = expiry.is_failure, expiry.namespace
+        self._evicted.add(key)
+        if expiry.limit == "blob_bytes":
+            return
+        counts_tasks = expiry.limit == "history_rows"
+        before = {share: usage[not counts_tasks] for share, usage in self._usage.items() if share[0] == key[0]}
+        limit = getattr(self.model.store.bounds, expiry.limit)
+        self.require(sum(before.values()) > limit, "rows have expired early within the limit {}", expiry.limit)
+        for share in self.model.machine.history_shares.values():
+            if share.id in before and self._usage[share.id] <= (share.tasks, share.size_bytes):
+                is_fair = before[share.id] <= before[key]
+                self.require(is_fair, "namespace {} has lost rows before the larger {}", key[1], share.namespace)
+
     def _expect_deletion(self, task: TaskModel) -> None:
         if task.row is not None:
             self._may_delete.update([task.row.end_seq, *(task.row.archive.end_seqs if task.row.archive else ())])
@@ -70,6 +94,8 @@ class History(Rule):
     def _add(self, row: HistoryRow) -> None:
         model = self.model
         model.rows[row.end_seq] = row
+        tasks, size_bytes = self._usage.get(share := (row.is_failure, row.namespace), (0, 0))
+        self._usage[share] = tasks + isinstance(row, Task), size_bytes + footprint_of(row).size_bytes
         if not isinstance(row, Task):
             return
         task = model.tasks[row.id]

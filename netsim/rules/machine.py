@@ -28,6 +28,7 @@ from quorate.netsim.rules.leases import ClientSessions, Recovery
 from quorate.netsim.rules.lifecycle import TaskLifecycle
 from quorate.netsim.rules.locks import Locks
 from quorate.netsim.rules.model import Model
+from quorate.netsim.rules.queries import Queries
 from quorate.netsim.rules.retries import ManualRetries
 from quorate.netsim.rules.rule import Contract, Effects, Rejections, Rule, add_rejections, permitted_if
 from quorate.netsim.rules.schedules import Schedules
@@ -63,6 +64,7 @@ RULES: tuple[type[Rule], ...] = (
     Blobs,
     Shards,
     Administration,
+    Queries,
 )
 """The rules in the order in which they see commands and events."""
 GENERAL_REJECTIONS = frozenset({"unknown_blob", "cross_shard", "wrong_shard.group", "wrong_shard.new"})

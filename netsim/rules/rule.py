@@ -59,7 +59,7 @@ class Rule:
     """The rules for one subject. A *step* is one command, or the housekeeping between two commands."""
 
     guarantee: ClassVar[str]
-    """What these rules check: a numbered guarantee, or a requirement in `docs/features.md`."""
+    """What these rules check: a numbered guarantee, or the number of a feature."""
     _unchecked = 0
 
     def __init__(self, model: Model) -> None:

@@ -404,8 +404,15 @@ class Workflows(Rule):
             self._check_journal(self.model.tasks[task])
 
     def when_settled(self) -> None:
-        for task in self.model.live.values():
+        model = self.model
+        for task in model.live.values():
             self._check_journal(task)
+        records = model.store.workflows.abandoned.records
+        for task in [model.tasks[each] for each in {*records, *model.throttle_holders}]:
+            children = set(records[task.id].children if task.id in records else ())
+            self.require(
+                children == set(task.abandoned), "workflow {} must await the stop of {}", task.id, task.abandoned
+            )
 
     def _check_journal(self, task: TaskModel) -> None:
         model, journal = self.model, task.journal

@@ -24,7 +24,7 @@ from quorate.netsim.rules import CheckedMachine
 from quorate.netsim.world.history import SimHistory
 from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.history import RetentionFloor
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.task import State, Task
 from quorate.scheduling.model.types import TaskId
 from tests.consensus.fsm.harness import LogHarness, encode, id_of
 
@@ -34,33 +34,23 @@ ACTIONS: list[tuple[Action, float, int]] = []
 """Each action, with its share of the seeds and its weight in those."""
 THEMES: dict[str, tuple[str, ...]] = {
     "entities": (
-        "signal with start",
-        "signal",
-        "update",
-        "restarts",
-        "noticing",
-        "waiting",
-        "cancel",
-        "failure handler",
+        "signal with start", "signal", "update", "restarts", "noticing", "waiting", "cancel", "failure handler",
     ),
     "calls": (
-        "calls",
-        "raising",
-        "cancelled calls",
-        "cancel",
-        "slow stop",
-        "ignored calls",
-        "restarts",
-        "unsafe retries",
+        "calls", "raising", "cancelled calls", "cancel", "slow stop", "ignored calls", "restarts", "unsafe retries",
     ),
     "throttles": ("throttle", "other throttles", "calls", "deploy", "cancel", "failure handler", "cancelled calls"),
     "deploys": ("deploy", "calls", "holds", "worker faults", "release", "total timeout", "own options", "sleeping"),
     "graphs": ("dependencies", "batches", "strategy", "priority", "unique key", "debounce", "held", "staged batches"),
     "timers": ("total timeout", "deadline", "timeout", "expiry", "strategy", "release", "failure handler", "calls"),
-    "history": ("set_limits", "history_ms", "failure_ms", "history_rows", "purge", "idempotency key", "calls", "late"),
+    "history": (
+        "set_limits", "history_ms", "failure_ms", "history_rows", "failure_bytes", "tenant", "purge", "idempotency key",
+        "command keys", "retry_invalid", "calls", "late",
+    ),
     "schedules": ("manage_schedule", "declared schedules", "deploy", "stop_peer", "set_clocks", "calls", "cancel"),
+    "resumption": ("checkpoints", "choose_checkpoint", "manage_schedule", "configure", "staged batches", "late"),
     "anything": (),
-}
+}  # fmt: skip
 """Features that matter mostly in combination. Each seed has one theme, and uses most of its features."""
 MAX_TRIES = 8
 DENSITY_OF_GIVEN_LOG = 1.5
@@ -144,6 +134,8 @@ class Fuzzer:
         self.applied: list[Applied] = []
         self.tasks: dict[TaskId, None] = {}
         """Every task that has existed, oldest first."""
+        self.ready_copies: dict[TaskId, Task] = {}
+        """Each task as a reader has last seen it in the ready queue."""
         self.is_draining = False
         """Whether the peers only try to finish their work."""
         self.entry = Entry()
@@ -249,6 +241,8 @@ class Fuzzer:
         data = c.LogEntry(log.elapsed, log.wall_ms << 16, entry.downtime_ms > 0, self._ops, entry.expiry, clocks)
         result = log.raw(encode(data))
         self._record(result)
+        times = log.machine.scheduling_ms, log.machine.age
+        assert times == (log.wall_ms - clocks.setback_ms, log.elapsed + clocks.downtime_ms), "the clocks are wrong"
         outcomes = {(peer, incarnation, number): outcome for peer, incarnation, number, outcome in result.results}
         problems = [each.problem for each in log.machine.schedules.records.values()]
         self.applied[-1] = Applied(
@@ -260,6 +254,9 @@ class Fuzzer:
         self.replica.history.append(self.machine.index, result.history_rows)
         if result.purged:
             self.replica.history.purge(spans_of(sorted(result.purged)))
+        self.ready_copies |= {
+            task.id: replace(task) for task in self.machine.tasks.values() if task.state is State.READY
+        }
         self.tasks |= {event.task: None for event in result.events if event.kind == "submitted"}  # type: ignore[union-attr]
 
 

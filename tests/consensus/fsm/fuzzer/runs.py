@@ -157,7 +157,7 @@ def _summarize(result: ApplyResult) -> list[object]:
 
 
 def _query(fuzzer: Fuzzer) -> None:
-    """Check the indexes, and ask what the API and the metrics ask."""
+    """Check the indexes, and ask what the API and the metrics ask. A list may describe tasks that have ended since."""
     machine = fuzzer.machine
     check_invariants(machine)
     counts = {state: sum(each.get(state, 0) for each in machine.counts().values()) for state in State}
@@ -165,6 +165,8 @@ def _query(fuzzer: Fuzzer) -> None:
     assert sum(machine.count_by_blocking_reason().values()) <= counts[State.READY]
     for task in [task for task in machine.tasks.values() if task.state is State.READY]:
         machine.explain(task)
+    for task in fuzzer.ready_copies.values():
+        machine.blocking_reason(task)
 
 
 def drain(fuzzer: Fuzzer) -> None:
