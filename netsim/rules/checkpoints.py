@@ -99,9 +99,16 @@ class Checkpoints(Rule):
             model.expect(task, change("restoring", task.state))
 
     def on_event(self, event: Event) -> None:
-        if not isinstance(event, TaskEvent) or (saved := self._saved.get(event.task)) is None:
+        if not isinstance(event, TaskEvent):
             return
         model = self.model
+        if event.kind == "reconciled" and (record := model.machine.kv.checkpoints(event.task)):
+            # An offline result can revive a task that has succeeded so recently that it still has its checkpoints.
+            states = {each.number: each.state for each in record.saved}
+            rejected = {each.number for each in record.saved if each.rejected}
+            self._saved.setdefault(event.task, Saved(states, rejected, record.last, record.chosen, record.chosen_at))
+        if (saved := self._saved.get(event.task)) is None:
+            return
         is_lost = event.kind == "retried" and model.machine.kv.checkpoints(event.task) is None
         if is_lost and not model.tasks[event.task].has_ended:
             had_archive = any(old.id == event.task and model.has_archive(old) for old in model.revived)
