@@ -2,21 +2,13 @@
 
 from quorate.consensus.execution.planner import find_successors
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
-from tests.consensus.fsm.harness import LogHarness, id_of, new
+from tests.consensus.fsm.harness import id_of, new, running
 
 WITH_FAILURE_HANDLER = TaskOptions(on_failure=HandlerCall("elsewhere", b"{}"))
 
 
-def with_running_task() -> LogHarness:
-    log = LogHarness()
-    log.open()
-    log.submit(new(1))
-    log.claim(1)
-    return log
-
-
 def test_successors_are_sorted_by_priority() -> None:
-    log = with_running_task()
+    log = running()
     log.submit(new(2, after=(1,)), new(3, after=(1,), priority=5))
     successors = find_successors(log.machine, id_of(1), [new(4, priority=2)])
     assert [task.id for task in successors] == [id_of(3), id_of(4), id_of(2)]
@@ -24,7 +16,7 @@ def test_successors_are_sorted_by_priority() -> None:
 
 def test_successor_with_a_failure_handler_is_left_to_the_planners() -> None:
     """If task 1 fails after all, the claim would start the failure handler on a peer that may not have it."""
-    log = with_running_task()
+    log = running()
     assert find_successors(log.machine, id_of(1), [new(2, options=WITH_FAILURE_HANDLER)]) == []
     log.submit(new(3, after=(1,), options=WITH_FAILURE_HANDLER))
     assert find_successors(log.machine, id_of(1), []) == []

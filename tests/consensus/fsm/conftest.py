@@ -7,6 +7,7 @@ import pytest
 
 from quorate.consensus.fsm import StateMachine
 from quorate.scheduling import messages
+from tests.consensus.fsm.harness import LogHarness, check_invariants
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -22,3 +23,12 @@ def _forbid_wording_during_apply() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(messages, "_format", format_outside_apply)
         yield
+
+
+@pytest.fixture
+def log() -> Iterator[LogHarness]:
+    """Provide a harness in which peer a has a session, and check the state machine's invariants after the test."""
+    harness = LogHarness()
+    harness.open()
+    yield harness
+    check_invariants(harness.machine)

@@ -159,6 +159,12 @@ class LogHarness:
     def task(self, number: int) -> Task:
         return self.machine.tasks[id_of(number)]
 
+    def record(self, number: int) -> Task:
+        """Return the record of a task that is unfinished or has ended recently."""
+        task = self.machine.tasks.get(id_of(number)) or self.machine.tombstones[id_of(number)].record
+        assert task is not None
+        return task
+
     def claim(self, number: int, peer: str = "a", incarnation: int = 1) -> int:
         """Claim a task and return its fencing token."""
         claims = ((id_of(number), self.task(number).started_attempts),)
@@ -214,6 +220,15 @@ class LogHarness:
     def kinds(self) -> list[str]:
         """Return the kinds of the events that the last log entry emitted."""
         return [event.kind for event in self.changes[-1].events]
+
+
+def running(**overrides: Any) -> LogHarness:
+    """Return a harness with task 1 running on peer a."""
+    log = LogHarness()
+    log.open()
+    log.submit(new(1, **overrides))
+    log.claim(1)
+    return log
 
 
 def purge_command(machine: StateMachine, task: TaskId) -> PurgeTasks:

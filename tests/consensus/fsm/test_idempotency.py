@@ -93,9 +93,7 @@ def test_nested_idempotent_command_is_rejected() -> None:
     log.rejected(packed, "malformed")
 
 
-def test_repeating_retry_request_with_same_idempotency_key_does_not_retry_task_again() -> None:
-    log = LogHarness()
-    log.open()
+def test_repeating_retry_request_with_same_idempotency_key_does_not_retry_task_again(log: LogHarness) -> None:
     log.submit(new(1), new(2))
 
     def retry(number: int) -> IdempotentCommand:
@@ -111,9 +109,7 @@ def test_repeating_retry_request_with_same_idempotency_key_does_not_retry_task_a
     log.rejected(retry(2), "key_reused", "Idempotency-Key")
 
 
-def test_key_of_a_retry_cannot_be_reused_with_another_choice() -> None:
-    log = LogHarness()
-    log.open()
+def test_key_of_a_retry_cannot_be_reused_with_another_choice(log: LogHarness) -> None:
     log.submit(new(1))
     log.claim(1)
     log.fail(1)

@@ -24,13 +24,6 @@ def run_tasks(log: LogHarness, numbers: range, result: bytes = LARGE) -> None:
         log.succeed(number, result)
 
 
-@pytest.fixture
-def log() -> LogHarness:
-    log = LogHarness()
-    log.open()
-    return log
-
-
 def test_oldest_tombstones_expire_early_above_the_byte_limit(log: LogHarness) -> None:
     run_tasks(log, range(1, 101))
     assert len(log.machine.tombstones) == 100

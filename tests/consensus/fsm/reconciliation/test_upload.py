@@ -239,17 +239,13 @@ def test_archived_task_that_failed_repeatedly_in_minority_partition_can_be_retri
     assert log.state(1) == "ready"
 
 
-def test_out_of_range_attempt_count_is_rejected() -> None:
-    log = LogHarness()
-    log.open()
+def test_out_of_range_attempt_count_is_rejected(log: LogHarness) -> None:
     log.submit(new(1))
     log.claim(1)
     log.rejected(Reconcile(episode(), 0, (offline_result(1, attempts=1 << 48),), True, log.machine.index), "malformed")
 
 
-def test_record_of_network_partition_does_not_expire_while_it_has_an_unresolved_conflict() -> None:
-    log = LogHarness()
-    log.open()
+def test_record_of_network_partition_does_not_expire_while_it_has_an_unresolved_conflict(log: LogHarness) -> None:
     options = with_rule("ask")
     log.submit(outbox_task(2, options=options))
     log.run(2)

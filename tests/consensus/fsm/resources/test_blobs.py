@@ -25,13 +25,6 @@ def refer(number: int) -> bytes:
     return b'[{"$quorate":"blob","id":"%b"}]' % BLOBS[number].encode()
 
 
-@pytest.fixture
-def log() -> LogHarness:
-    harness = LogHarness()
-    harness.open()
-    return harness
-
-
 def upload(log: LogHarness, *numbers: int) -> None:
     log.done(AddBlobs("a", "disk", tuple(BLOBS[number] for number in numbers)))
 

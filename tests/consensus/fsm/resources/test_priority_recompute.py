@@ -111,9 +111,7 @@ def test_cancelling_many_dependents_takes_bounded_work(visits: Counter[str]) -> 
     assert visits["tasks"] <= priority_recompute.MAX_DEPENDENTS**2
 
 
-def test_retried_task_loses_the_priority_of_a_dependent_that_has_ended() -> None:
-    log = LogHarness()
-    log.open()
+def test_retried_task_loses_the_priority_of_a_dependent_that_has_ended(log: LogHarness) -> None:
     log.submit(new(1), new(2, after=(1,), priority=9))
     log.claim(1)
     log.fail(1)

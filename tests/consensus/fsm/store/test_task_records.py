@@ -71,9 +71,7 @@ def test_packing_does_not_change_results(
 
 
 @pytest.mark.usefixtures("_always_pack")
-def test_snapshot_keeps_packed_tasks_that_change_while_it_is_written() -> None:
-    log = LogHarness()
-    log.open()
+def test_snapshot_keeps_packed_tasks_that_change_while_it_is_written(log: LogHarness) -> None:
     log.submit(new(1), new(2), new(3, after=(1,)), new(4))
     assert count_packed(log.machine) == 4
     before, snapshot, restore = log.machine.dump(), log.machine.begin_snapshot(), SnapshotRestore()
@@ -85,9 +83,7 @@ def test_snapshot_keeps_packed_tasks_that_change_while_it_is_written() -> None:
 
 
 @pytest.mark.usefixtures("_always_pack")
-def test_running_and_large_tasks_are_not_packed() -> None:
-    log = LogHarness()
-    log.open()
+def test_running_and_large_tasks_are_not_packed(log: LogHarness) -> None:
     log.submit(new(1), new(2, args=b"1" * tables.MAX_PACKED_BYTES), new(3))
     log.claim(1)
     assert count_packed(log.machine) == 1
@@ -95,10 +91,8 @@ def test_running_and_large_tasks_are_not_packed() -> None:
 
 
 @pytest.mark.usefixtures("_always_pack")
-def test_blocking_reason_accepts_an_outdated_copy_of_a_throttled_task() -> None:
+def test_blocking_reason_accepts_an_outdated_copy_of_a_throttled_task(log: LogHarness) -> None:
     """The task list reads unfinished tasks, waits for the history, and only then renders the tasks."""
-    log = LogHarness()
-    log.open()
     log.submit(new(1, options=TaskOptions(throttle=Throttle("key", running=1))))
     copy = log.task(1)
     log.run(1)

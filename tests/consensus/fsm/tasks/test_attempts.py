@@ -22,18 +22,9 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.task import Retry, TaskError, TimelineEvent
-from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, new
+from tests.consensus.fsm.harness import START_MS, LogHarness, check_invariants, id_of, new, running
 
 BROKEN = SetError(TaskError("Broken", "it broke"), 1_000)
-
-
-def running(**overrides: object) -> LogHarness:
-    """Return a harness with task 1 running on peer a."""
-    log = LogHarness()
-    log.open()
-    log.submit(new(1, **overrides))
-    log.claim(1)
-    return log
 
 
 def test_only_one_of_two_competing_claims_is_granted() -> None:
@@ -53,9 +44,7 @@ def test_claim_with_outdated_attempt_number_is_rejected() -> None:
     assert log.done(Claim("a", 1, ((id_of(1), 1),))) == ["2"]
 
 
-def test_batch_claim_grants_or_denies_each_task_independently() -> None:
-    log = LogHarness()
-    log.open()
+def test_batch_claim_grants_or_denies_each_task_independently(log: LogHarness) -> None:
     log.submit(new(1), new(2, held=True), new(3))
     claims = tuple((id_of(number), 0) for number in (1, 2, 9, 3, 1))
     assert log.done(Claim("a", 1, claims)) == ["1", "", "", "2", ""]
@@ -80,9 +69,7 @@ def test_claim_requires_live_session() -> None:
     log.rejected(Claim("a", 1, ((id_of(1), 0),)), "no_session")
 
 
-def test_fencing_tokens_increase_across_tasks() -> None:
-    log = LogHarness()
-    log.open()
+def test_fencing_tokens_increase_across_tasks(log: LogHarness) -> None:
     log.submit(new(1), new(2))
     fences = []
     for number in (1, 2, 1, 2, 1):
@@ -188,9 +175,7 @@ def test_attempt_without_timeout_keeps_running_while_session_of_its_peer_is_aliv
 
 
 @pytest.mark.parametrize("state", ["held", "scheduled", "blocked", "ready", "running"])
-def test_task_can_be_cancelled_in_every_unfinished_state(state: str) -> None:
-    log = LogHarness()
-    log.open()
+def test_task_can_be_cancelled_in_every_unfinished_state(log: LogHarness, state: str) -> None:
     options: dict[str, dict[str, Any]] = {
         "held": {"held": True},
         "scheduled": {"not_before_ms": START_MS * 2},
@@ -209,9 +194,7 @@ def test_task_can_be_cancelled_in_every_unfinished_state(state: str) -> None:
     check_invariants(log.machine)
 
 
-def test_cancel_succeeds_for_already_cancelled_task_but_is_rejected_for_succeeded_task() -> None:
-    log = LogHarness()
-    log.open()
+def test_cancel_succeeds_for_already_cancelled_task_but_is_rejected_for_succeeded_task(log: LogHarness) -> None:
     log.submit(new(1), new(2))
     log.run(1)
     log.cancel(2)

@@ -82,9 +82,7 @@ def test_state_machine_schedules_timer_for_task_deadline() -> None:
     assert is_due(log.machine, log.elapsed, START_MS + SOON_MS)
 
 
-def test_missed_deadline_can_raise_task_priority_without_stopping_the_running_attempt() -> None:
-    log = LogHarness()
-    log.open()
+def test_missed_deadline_can_raise_task_priority_without_stopping_the_running_attempt(log: LogHarness) -> None:
     log.submit(new(1, priority=50), due(2, "escalate"), due(3, "escalate"), due(4, "escalate", held=True))
     log.claim(3)
     log.wait(SOON_MS // 2)
@@ -104,9 +102,7 @@ def test_missed_deadline_has_no_effect_on_task_if_no_action_is_configured() -> N
     assert (log.state(1), log.state(2)) == ("ready", "ready")
 
 
-def test_total_timeout_includes_retry_delays() -> None:
-    log = LogHarness()
-    log.open()
+def test_total_timeout_includes_retry_delays(log: LogHarness) -> None:
     log.submit(total(1, SOON_MS, retry=Retry(max=100, schedule=(2.0,))))
     for _ in range(2):
         log.claim(1)

@@ -18,14 +18,6 @@ def debounced(number: int, options: TaskOptions = OPTIONS, **overrides: Any) -> 
     return new(number, options=options, **{"args": b"[%d]" % number} | overrides)
 
 
-@pytest.fixture
-def log() -> Any:
-    harness = LogHarness()
-    harness.open()
-    yield harness
-    check_invariants(harness.machine)
-
-
 def start_first(log: LogHarness, **overrides: Any) -> None:
     log.submit(debounced(1, **overrides))
     log.wait(100)

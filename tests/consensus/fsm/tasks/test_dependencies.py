@@ -6,9 +6,7 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, content, c
 BUDGET = 1_000
 
 
-def test_task_is_blocked_until_all_dependencies_end() -> None:
-    log = LogHarness()
-    log.open()
+def test_task_is_blocked_until_all_dependencies_end(log: LogHarness) -> None:
     log.submit(new(1), new(2), new(3, after=(1, 2)))
     log.run(1)
     assert log.state(3) == "blocked"
@@ -17,9 +15,7 @@ def test_task_is_blocked_until_all_dependencies_end() -> None:
     assert log.machine.results_for(log.task(3)) == {id_of(1): b"1", id_of(2): b"1"}
 
 
-def test_failure_propagates_along_dependency_chain() -> None:
-    log = LogHarness()
-    log.open()
+def test_failure_propagates_along_dependency_chain(log: LogHarness) -> None:
     log.submit(new(1), *[new(number, after=(number - 1,)) for number in range(2, 50)])
     log.claim(1)
     log.fail(1)
@@ -39,18 +35,14 @@ def test_cancelled_dependency_counts_as_failed() -> None:
     assert [log.state(number) for number in (2, 3, 4)] == ["failed", "failed", "ready"]
 
 
-def test_task_allowed_to_run_after_failed_dependency_receives_only_successful_results() -> None:
-    log = LogHarness()
-    log.open()
+def test_task_allowed_to_run_after_failed_dependency_receives_only_successful_results(log: LogHarness) -> None:
     log.submit(new(1), new(2), new(3, after=(1, 2), run_after_failure=True))
     log.cancel(1)
     log.run(2)
     assert log.machine.results_for(log.task(3)) == {id_of(2): b"1"}
 
 
-def test_task_still_waits_for_its_start_time_after_its_dependencies_finish() -> None:
-    log = LogHarness()
-    log.open()
+def test_task_still_waits_for_its_start_time_after_its_dependencies_finish(log: LogHarness) -> None:
     log.submit(new(1), new(2, after=(1,), not_before_ms=log.wall_ms + 60_000))
     log.run(1)
     assert log.kinds() == ["succeeded", "scheduled"]
@@ -58,9 +50,7 @@ def test_task_still_waits_for_its_start_time_after_its_dependencies_finish() -> 
     assert log.state(2) == "ready"
 
 
-def test_result_is_retained_until_last_dependent_ends() -> None:
-    log = LogHarness()
-    log.open()
+def test_result_is_retained_until_last_dependent_ends(log: LogHarness) -> None:
     log.submit(new(1), new(2, after=(1,)), new(3, after=(1,)))
     log.run(1)
     log.open()
@@ -129,13 +119,11 @@ def test_retrying_failed_task_stops_its_failure_from_spreading_to_remaining_depe
     check_invariants(log.machine)
 
 
-def test_replica_restored_from_snapshot_does_same_cleanup_per_log_entry_as_original() -> None:
+def test_replica_restored_from_snapshot_does_same_cleanup_per_log_entry_as_original(log: LogHarness) -> None:
     """The original replica's cleanup queues contain obsolete items, which a snapshot omits.
 
     If those items counted towards the cleanup limit per log entry, the original and the restored replica would diverge.
     """
-    log = LogHarness()
-    log.open()
     log.submit(*[new(number) for number in range(1, 1_201)])
     for number in range(1, 1_201, 2):
         log.cancel(number)
@@ -162,13 +150,11 @@ def test_rejected_submission_registers_no_dependents() -> None:
     assert list(log.machine.dependents_of(id_of(1))) == []
 
 
-def test_dependent_retried_while_other_dependents_are_being_unblocked_becomes_ready() -> None:
+def test_dependent_retried_while_other_dependents_are_being_unblocked_becomes_ready(log: LogHarness) -> None:
     """When a task finishes, its dependents are unblocked in batches, and each dependent is visited only once.
 
     A dependent that is retried after its visit must therefore not be blocked again, because nothing would unblock it.
     """
-    log = LogHarness()
-    log.open()
     log.submit(new(1), *[new(number, after=(1,)) for number in range(2, 8 * BUDGET)])
     log.run(1)
     assert log.state(2) == "ready"

@@ -51,9 +51,7 @@ def test_waiting_task_expires_and_fails_its_dependents(
 
 
 @BOTH
-def test_claim_in_the_entry_that_passes_the_limit_is_rejected(limit: dict[str, Any]) -> None:
-    log = LogHarness()
-    log.open()
+def test_claim_in_the_entry_that_passes_the_limit_is_rejected(log: LogHarness, limit: dict[str, Any]) -> None:
     log.submit(expiring(1, limit))
     log.elapsed += LIMIT_MS
     log.wall_ms += LIMIT_MS
@@ -62,9 +60,7 @@ def test_claim_in_the_entry_that_passes_the_limit_is_rejected(limit: dict[str, A
 
 
 @BOTH
-def test_started_task_and_its_retry_do_not_expire(limit: dict[str, Any]) -> None:
-    log = LogHarness()
-    log.open()
+def test_started_task_and_its_retry_do_not_expire(log: LogHarness, limit: dict[str, Any]) -> None:
     log.submit(expiring(1, limit), expiring(2, limit, retry=Retry(max=1)))
     log.claim(1)
     log.claim(2)
@@ -85,9 +81,7 @@ def test_wall_clock_jump_affects_only_an_absolute_limit() -> None:
     assert log.state(1) == "cancelled"
 
 
-def test_failure_handler_and_manual_retry_of_a_task_that_never_started_do_not_expire() -> None:
-    log = LogHarness()
-    log.open()
+def test_failure_handler_and_manual_retry_of_a_task_that_never_started_do_not_expire(log: LogHarness) -> None:
     handled = expiring(2, RELATIVE | {"on_failure": HandlerCall("h", b"{}")}, after=(1,))
     log.submit(new(1), handled, expiring(3, after=(1,)))
     log.claim(1)

@@ -8,35 +8,19 @@ from quorate.consensus.protocol.commands import (
     OpenSession,
     OutcomeOp,
     PeerDescriptor,
-    PlannedRecovery,
     RetryTask,
     SnoozeAttempt,
 )
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
-from quorate.scheduling.model.task import Retry, Task, TaskError
+from quorate.scheduling.model.task import Retry
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
 
-BROKEN = TaskError("Broken", "it broke")
 HANDLED = TaskOptions(on_failure=HandlerCall("g", b'{"x":1}'))
-
-
-def plan(action: str, delay_ms: int = 0) -> PlannedRecovery:
-    return PlannedRecovery("handler_error", action, "own", delay_ms)  # type: ignore[arg-type]
 
 
 def finish(log: LogHarness, number: int, outcome: OutcomeOp) -> None:
     log.done(Finish(id_of(number), log.task(number).fence, (outcome,)))
-
-
-def record(log: LogHarness, number: int) -> Task:
-    """Return a task's record, whether or not the task has finished."""
-    task = log.machine.tasks.get(id_of(number))
-    if task is not None:
-        return task
-    ended = log.machine.tombstones[id_of(number)].record
-    assert ended is not None
-    return ended
 
 
 def log_with_running_task(**overrides: object) -> LogHarness:
@@ -59,7 +43,7 @@ def test_snoozing_task_counts_towards_snooze_limit_but_not_retry_limit(
     log.claim(1)
     finish(log, 1, SnoozeAttempt(500))
     assert log.state(1) == "failed"
-    error = record(log, 1).error
+    error = log.record(1).error
     assert error is not None
     assert (error.type, error.text) == ("TooManySnoozes", "the task reached the limit of 2 snoozes")
 
@@ -84,9 +68,7 @@ def test_manual_retry_runs_task_handler_instead_of_failure_handler() -> None:
     assert (log.task(1).current_handler, log.task(1).failures) == ("h", 0)
 
 
-def test_failure_handler_of_task_starts_immediately_when_its_dependency_fails() -> None:
-    log = LogHarness()
-    log.open()
+def test_failure_handler_of_task_starts_immediately_when_its_dependency_fails(log: LogHarness) -> None:
     log.submit(new(1), new(2), new(3, after=(1, 2), options=HANDLED))
     log.claim(1)
     log.fail(1)
@@ -94,7 +76,7 @@ def test_failure_handler_of_task_starts_immediately_when_its_dependency_fails() 
     log.run(2)
     log.claim(3)
     log.succeed(3)
-    error = record(log, 3).error
+    error = log.record(3).error
     assert (log.state(3), error and error.type) == ("failed", "DependencyFailed")
     check_invariants(log.machine)
 
@@ -118,7 +100,7 @@ def test_task_keeps_its_latest_recovery_decisions_with_their_outcomes() -> None:
         log.fail(1, 0)
         log.wait(0)
     log.run(1)
-    runtime = record(log, 1).runtime
+    runtime = log.record(1).runtime
     assert runtime is not None
     assert [(entry.attempt, entry.outcome, entry.dependents) for entry in runtime.plans] == [
         (2, "failed_again", 1),

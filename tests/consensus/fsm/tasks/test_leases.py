@@ -114,9 +114,7 @@ def test_closing_session_gracefully_requeues_its_tasks_without_counting_a_failur
     check_invariants(log.machine)
 
 
-def test_tasks_are_requeued_in_submission_order() -> None:
-    log = LogHarness()
-    log.open()
+def test_tasks_are_requeued_in_submission_order(log: LogHarness) -> None:
     log.submit(*[new(number) for number in range(1, 6)])
     for number in (4, 2, 5, 1, 3):
         log.claim(number)

@@ -1,19 +1,7 @@
 """Tests for submissions that have waited in an outbox."""
 
-from collections.abc import Iterator
-
-import pytest
-
 from quorate.scheduling.model.task import TaskOptions
-from tests.consensus.fsm.harness import LogHarness, check_invariants, new
-
-
-@pytest.fixture
-def log() -> Iterator[LogHarness]:
-    harness = LogHarness()
-    harness.open()
-    yield harness
-    check_invariants(harness.machine)
+from tests.consensus.fsm.harness import LogHarness, new
 
 
 def test_time_in_the_outbox_counts_towards_the_delay(log: LogHarness) -> None:

@@ -9,7 +9,6 @@ import pytest
 
 from quorate.consensus.protocol.commands import Limits, MakeReady, SetLimits
 from quorate.scheduling.model.options import HandlerCall, PrecomputedRecovery, TaskOptions
-from quorate.scheduling.model.task import Task
 from quorate.scheduling.policy.recovery import PRECOMPUTED_ACTIONS
 from tests.consensus.fsm.harness import TTL_MS, LogHarness, check_invariants, id_of, new
 
@@ -58,19 +57,12 @@ def after_failure(failure: str, action: str, *, delay_ms: int = 0) -> LogHarness
     return log
 
 
-def task_record(log: LogHarness) -> Task:
-    tombstone = log.machine.tombstones.get(id_of(1))
-    task = log.machine.tasks.get(id_of(1)) or (None if tombstone is None else tombstone.record)
-    assert task is not None
-    return task
-
-
 LEADS_TO = {"retry": ("ready", "h"), "fail": ("failed", "h"), "hold": ("held", "h"), "failure_handler": ("ready", "g")}
 
 
 @pytest.mark.parametrize(("failure", "action"), CASES)
 def test_precomputed_action_is_applied_for_each_failure_type(failure: str, action: str) -> None:
-    task = task_record(after_failure(failure, action))
+    task = after_failure(failure, action).record(1)
     assert (str(task.state), task.current_handler) == LEADS_TO[action]
     assert task.runtime is not None
     plan = task.runtime.plans[-1]
@@ -93,9 +85,7 @@ def test_task_put_on_hold_by_recovery_decision_runs_once_it_is_made_ready(failur
     check_invariants(log.machine)
 
 
-def test_task_submitted_after_failed_dependency_can_be_held_and_made_ready() -> None:
-    log = LogHarness()
-    log.open()
+def test_task_submitted_after_failed_dependency_can_be_held_and_made_ready(log: LogHarness) -> None:
     log.submit(new(2))
     fail_dependency(log)
     log.submit(

@@ -56,9 +56,7 @@ def test_largest_delay_keeps_the_state_restorable() -> None:
     check_invariants(log.machine)
 
 
-def test_repeated_idempotency_key_returns_original_task_even_after_it_ends() -> None:
-    log = LogHarness()
-    log.open()
+def test_repeated_idempotency_key_returns_original_task_even_after_it_ends(log: LogHarness) -> None:
     log.submit(new(1, key="k", digest=b"x"))
     assert log.submit(new(2, key="k", digest=b"x")) == [id_of(1)]
     log.run(1)
@@ -84,9 +82,7 @@ def test_duplicate_key_in_one_request_creates_one_task() -> None:
     assert list(log.machine.tasks) == [id_of(1)]
 
 
-def test_dependency_on_deduplicated_task_resolves_to_original_task() -> None:
-    log = LogHarness()
-    log.open()
+def test_dependency_on_deduplicated_task_resolves_to_original_task(log: LogHarness) -> None:
     log.submit(new(1, key="k"))
     args = b'{"x":{"$result":"%s"}}'
     log.submit(new(2, key="k"), new(3, after=(2,), args=args % id_of(2).encode()))
@@ -118,9 +114,7 @@ def test_dependency_cycle_is_rejected_and_reported() -> None:
     log.rejected(Submit((new(1, after=(1,)),)), "cycle", "after")
 
 
-def test_dependency_may_appear_later_in_request() -> None:
-    log = LogHarness()
-    log.open()
+def test_dependency_may_appear_later_in_request(log: LogHarness) -> None:
     log.submit(new(1, after=(2,)), new(2))
     log.run(2)
     assert log.state(1) == "ready"
@@ -201,9 +195,7 @@ def test_empty_submission_succeeds() -> None:
     assert log.done(Submit(())) == []
 
 
-def test_child_tasks_staged_by_handler_commit_with_its_result() -> None:
-    log = LogHarness()
-    log.open()
+def test_child_tasks_staged_by_handler_commit_with_its_result(log: LogHarness) -> None:
     log.submit(new(1))
     fence = log.claim(1)
     ops = (StageTasks((new(2), new(3, after=(1, 2)))), SetResult(b"7"))
@@ -214,9 +206,7 @@ def test_child_tasks_staged_by_handler_commit_with_its_result() -> None:
     check_invariants(log.machine)
 
 
-def test_parent_attempt_fails_and_creates_no_tasks_if_a_child_task_is_rejected() -> None:
-    log = LogHarness()
-    log.open()
+def test_parent_attempt_fails_and_creates_no_tasks_if_a_child_task_is_rejected(log: LogHarness) -> None:
     log.submit(new(1))
     fence = log.claim(1)
     ops = (StageTasks((new(2),)), StageTasks((new(3, after=(9,)),)), SetResult(b"7"))
@@ -283,9 +273,7 @@ def test_manual_retry_rejects_malformed_history_record(change: dict[str, object]
     log.rejected(RetryTask(id_of(1), b"\x91" * 5_000, log.machine.index), "malformed")
 
 
-def test_only_failed_tasks_can_be_retried() -> None:
-    log = LogHarness()
-    log.open()
+def test_only_failed_tasks_can_be_retried(log: LogHarness) -> None:
     log.submit(new(1), new(2))
     log.rejected(RetryTask(id_of(1)), "not_ended")
     log.run(1)
@@ -295,9 +283,7 @@ def test_only_failed_tasks_can_be_retried() -> None:
     log.rejected(RetryTask(TaskId("unknown")), "not_found")
 
 
-def test_blocked_dependent_waits_for_retried_dependency() -> None:
-    log = LogHarness()
-    log.open()
+def test_blocked_dependent_waits_for_retried_dependency(log: LogHarness) -> None:
     log.submit(new(1), new(2), new(3, after=(1, 2), run_after_failure=True))
     log.claim(1)
     log.fail(1)
@@ -311,9 +297,7 @@ def test_blocked_dependent_waits_for_retried_dependency() -> None:
     check_invariants(log.machine)
 
 
-def test_retried_dependent_waits_for_retried_dependency() -> None:
-    log = LogHarness()
-    log.open()
+def test_retried_dependent_waits_for_retried_dependency(log: LogHarness) -> None:
     log.submit(new(1), new(2, after=(1,)))
     log.claim(1)
     log.fail(1)

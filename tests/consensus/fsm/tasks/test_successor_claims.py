@@ -2,16 +2,8 @@
 
 from quorate.consensus.fsm.tasks.dependencies import MAX_EARLY_NOTIFICATIONS
 from quorate.consensus.protocol.commands import Claim, Command, Finish, Pause, SetResult
-from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
-
-
-def with_dependents(count: int) -> LogHarness:
-    """Return a log in which task 1 is running and the next `count` tasks depend on it."""
-    log = LogHarness()
-    log.open()
-    log.submit(new(1), *[new(number, after=(1,)) for number in range(2, count + 2)])
-    log.claim(1)
-    return log
+from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of
+from tests.consensus.fsm.tasks.test_dependencies import wide
 
 
 def finish_and_claim(log: LogHarness, number: int, *, fence: int = 0) -> None:
@@ -24,26 +16,26 @@ def finish_and_claim(log: LogHarness, number: int, *, fence: int = 0) -> None:
 
 
 def test_dependent_starts_in_the_entry_that_ends_its_dependency() -> None:
-    log = with_dependents(3)
+    log = wide(3)
     finish_and_claim(log, 3)
     assert [log.state(number) for number in (2, 3, 4)] == ["ready", "running", "ready"]
     assert log.machine.results_for(log.task(3)) == {id_of(1): b"7"}
 
 
 def test_claim_fails_if_the_completion_is_rejected() -> None:
-    log = with_dependents(1)
+    log = wide(1)
     finish_and_claim(log, 2, fence=log.task(1).fence + 1)
     assert log.state(2) == "blocked"
 
 
 def test_claim_fails_if_the_namespace_is_paused() -> None:
-    log = with_dependents(1)
+    log = wide(1)
     log.done(Pause("namespace", "default"))
     finish_and_claim(log, 2)
     assert log.state(2) == "ready"
 
 
 def test_claim_performs_a_bounded_number_of_notifications() -> None:
-    log = with_dependents(MAX_EARLY_NOTIFICATIONS + 1)
+    log = wide(MAX_EARLY_NOTIFICATIONS + 1)
     finish_and_claim(log, MAX_EARLY_NOTIFICATIONS + 2)
     assert log.state(MAX_EARLY_NOTIFICATIONS + 2) == "ready"

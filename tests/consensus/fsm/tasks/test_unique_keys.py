@@ -24,13 +24,6 @@ def unique(number: int, unique_key: str = "u", **overrides: Any) -> NewTask:
     return new(number, options=TaskOptions(unique_key=unique_key), **overrides)
 
 
-@pytest.fixture
-def log() -> LogHarness:
-    harness = LogHarness()
-    harness.open()
-    return harness
-
-
 @pytest.mark.parametrize("waiting", [{}, {"held": True}, {"delay_ms": 60_000}, {"after": (9,)}])
 def test_waiting_task_is_returned_unchanged_for_different_arguments(log: LogHarness, waiting: dict[str, Any]) -> None:
     log.submit(new(9), unique(1, args=b"[1]", **waiting))
