@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Done, Outcome
+from quorate.consensus.protocol.commands import Command, Done, Outcome
 from quorate.netsim.runner.play import RunResult, play
 from quorate.netsim.runner.profiles import Profile
 from quorate.netsim.runner.swarm import generate_scenario
@@ -69,13 +69,30 @@ def submit(
     held: bool = False,
     args: bytes = b"{}",
 ) -> ReplyRecorder:
-    peer = world.running(peer_id)
-    assert peer is not None
-    reply = ReplyRecorder()
-    task = NewTask(id=peer.new_id(), handler=handler, args=args, key=key, digest=digest, held=held)
-    peer.submit([task], peer.now() + deadline_s, reply)
+    task = NewTask(id=running(world, peer_id).new_id(), handler=handler, args=args, key=key, digest=digest, held=held)
+    return submit_tasks(world, peer_id, [task], deadline_s)
+
+
+def submit_tasks(world: World, peer_id: str, tasks: list[NewTask], deadline_s: float = 10.0) -> ReplyRecorder:
+    peer, reply = running(world, peer_id), ReplyRecorder()
+    peer.submit(tasks, peer.now() + deadline_s, reply)
     world.wake(peer_id)
     return reply
+
+
+def propose(world: World, peer_id: str, command: Command, deadline_s: float = 10.0) -> ReplyRecorder:
+    peer, reply = running(world, peer_id), ReplyRecorder()
+    peer.propose(command, peer.now() + deadline_s, reply)
+    world.wake(peer_id)
+    return reply
+
+
+def commit(world: World, peer_id: str, command: Command) -> Done:
+    """Propose a command, run the simulation until the reply arrives, and assert that the command has succeeded."""
+    reply = propose(world, peer_id, command)
+    assert wait_for_reply(world, reply)
+    assert isinstance(reply.outcome, Done), reply.outcome
+    return reply.outcome
 
 
 def wait_for_reply(world: World, reply: ReplyRecorder, within_s: float = 10.0) -> bool:

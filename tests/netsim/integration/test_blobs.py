@@ -22,6 +22,7 @@ from tests.consensus.fsm.harness import purge_command
 from tests.netsim.cluster import (
     ReplyRecorder,
     cluster,
+    commit,
     leader_id,
     others,
     running,
@@ -44,13 +45,6 @@ def submit_large(world: World, peer: str, data: bytes = DATA) -> tuple[str, Repl
     reply = submit(world, peer, held=True, args=arguments(blob))
     assert wait_for_reply(world, reply, 15.0)
     return blob, reply
-
-
-def propose(world: World, peer: str, command: Command) -> None:
-    running(world, peer).propose(command, running(world, peer).now() + 10.0, reply := ReplyRecorder())
-    world.wake(peer)
-    assert wait_for_reply(world, reply)
-    assert isinstance(reply.outcome, Done)
 
 
 def fetch(world: World, peer: str, blob: str) -> ReplyRecorder:
@@ -200,10 +194,10 @@ def test_purge_deletes_the_files_even_on_a_peer_that_was_down() -> None:
     blob, reply = submit_large(world, leader)
     assert world.run_until(lambda: len(holders(world, blob)) == 3, 5.0)
     world.kill(absent := others(world, leader)[0])
-    propose(world, leader, Cancel(reply.task))
+    commit(world, leader, Cancel(reply.task))
     assert not world.run_until(lambda: len(holders(world, blob)) < 3, 30.0)
     machine = running(world, leader).machine
-    propose(world, leader, purge_command(machine, reply.task))
+    commit(world, leader, purge_command(machine, reply.task))
     assert world.run_until(lambda: holders(world, blob) == {absent}, 5.0)
     world.start(absent)
     assert world.run_until(lambda: not holders(world, blob), 10.0)
@@ -212,9 +206,9 @@ def test_purge_deletes_the_files_even_on_a_peer_that_was_down() -> None:
 def test_replaying_a_deletion_keeps_a_value_that_was_uploaded_again() -> None:
     world = cluster()
     blob, reply = submit_large(world, "a")
-    propose(world, "a", Cancel(reply.task))
+    commit(world, "a", Cancel(reply.task))
     machine = running(world, "a").machine
-    propose(world, "a", purge_command(machine, reply.task))
+    commit(world, "a", purge_command(machine, reply.task))
     assert isinstance(submit_large(world, "b")[1].outcome, Done)
     assert world.run_until(lambda: len(holders(world, blob)) == 3, 5.0)
     for peer in world.ids:
@@ -227,7 +221,7 @@ def test_replaying_a_deletion_keeps_a_value_that_was_uploaded_again() -> None:
 
 def test_value_above_the_quota_is_refused_and_deleted() -> None:
     world = cluster()
-    propose(world, "a", SetNamespace("default", blob_bytes=len(DATA) + 1))
+    commit(world, "a", SetNamespace("default", blob_bytes=len(DATA) + 1))
     assert isinstance(submit_large(world, "a")[1].outcome, Done)
     blob, reply = submit_large(world, "a", DATA[1:])
     assert isinstance(reply.outcome, Refused)
@@ -254,9 +248,9 @@ def test_outbox_keeps_a_value_across_a_power_loss_and_delivers_it() -> None:
 
 def purge_only_task(world: World, task: TaskId) -> None:
     leader = leader_id(world)
-    propose(world, leader, Cancel(task))
+    commit(world, leader, Cancel(task))
     machine = running(world, leader).machine
-    propose(world, leader, purge_command(machine, task))
+    commit(world, leader, purge_command(machine, task))
 
 
 def upload(world: World, peer: str) -> ReplyRecorder:
@@ -404,7 +398,7 @@ def test_lost_argument_of_an_offline_task_does_not_hold_up_the_other_results() -
 
 def test_offline_result_above_the_quota_fails_instead_of_holding_up_the_upload() -> None:
     world = start_peers(World(1, conditions=Conditions(large_share=1.0)))
-    propose(world, "a", SetNamespace("default", blob_bytes=1))
+    commit(world, "a", SetNamespace("default", blob_bytes=1))
     with world.fault("partition", "a"):
         task = run_offline(world, "argument")
     assert wait_for_upload(world, task) == ["failed"]

@@ -15,9 +15,9 @@ from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.options import Constraint, TaskOptions, Throttle
 from quorate.scheduling.model.rollout import FULL_SHARE
 from quorate.scheduling.model.task import NewTask, State, TaskId
-from tests.netsim.cluster import ReplyRecorder, leader_id, others, running, wait_for_reply
+from tests.netsim.cluster import ReplyRecorder, commit, leader_id, others, running, wait_for_reply
 from tests.netsim.integration.test_round_trips import count_appends, quiet_cluster
-from tests.netsim.integration.test_spreading import QUICK, keep_short_tasks, propose, run_task
+from tests.netsim.integration.test_spreading import QUICK, keep_short_tasks, run_task
 
 OTHER = "other.work"
 ENDLESS = b'{"run_s":1000.0,"failures":0}'
@@ -54,24 +54,24 @@ def last_follower(world: World) -> str:
 
 
 def pause_queue(world: World) -> None:
-    propose(world, leader_id(world), Pause("queue", "default/stuck"))
+    commit(world, leader_id(world), Pause("queue", "default/stuck"))
     submit_tasks(world, STUCK, queue="stuck")
 
 
 def pause_namespace(world: World) -> None:
-    propose(world, leader_id(world), Pause("namespace", "stuck"))
+    commit(world, leader_id(world), Pause("namespace", "stuck"))
     submit_tasks(world, STUCK, namespace="stuck")
 
 
 def pause_handler(world: World) -> None:
     add_handler(world, list(world.ids))
-    propose(world, leader_id(world), Pause("handler", OTHER))
+    commit(world, leader_id(world), Pause("handler", OTHER))
     submit_tasks(world, STUCK, OTHER)
 
 
 def pause_only_peer(world: World) -> None:
     add_handler(world, [last_follower(world)])
-    propose(world, leader_id(world), Pause("peer", last_follower(world)))
+    commit(world, leader_id(world), Pause("peer", last_follower(world)))
     submit_tasks(world, STUCK, OTHER)
 
 
@@ -80,7 +80,7 @@ def lack_handler(world: World) -> None:
 
 
 def fill_quota(world: World) -> None:
-    propose(world, leader_id(world), SetNamespace("stuck", running=1))
+    commit(world, leader_id(world), SetNamespace("stuck", running=1))
     submit_tasks(world, 1 + STUCK, args=ENDLESS, namespace="stuck")
 
 
@@ -96,7 +96,7 @@ def open_breaker(world: World) -> None:
     add_handler(world, list(world.ids))
     limits = running(world, leader_id(world)).machine.limits
     rule = BreakerRule(failures=1, open_ms=3_600_000)
-    propose(world, leader_id(world), SetLimits(replace(limits, handler_breaker=rule, peer_breaker=None)))
+    commit(world, leader_id(world), SetLimits(replace(limits, handler_breaker=rule, peer_breaker=None)))
     submit_tasks(world, 1, OTHER, FAILING)
     world.run(0.1)
     submit_tasks(world, STUCK, OTHER)
@@ -117,7 +117,7 @@ def use_up_resource(world: World) -> None:
 
 def lack_version(world: World) -> None:
     add_handler(world, list(world.ids))
-    propose(world, leader_id(world), SetRollout(OTHER, "handler", "1", "2", FULL_SHARE))
+    commit(world, leader_id(world), SetRollout(OTHER, "handler", "1", "2", FULL_SHARE))
     submit_tasks(world, STUCK, OTHER)
 
 
@@ -125,7 +125,7 @@ def reject_arguments(world: World) -> None:
     """Declare code that accepts the arguments only on a peer that is paused."""
     add_handler(world, list(world.ids), declared=(Declaration(OTHER, Signature()),))
     add_handler(world, [last_follower(world)], declared=(Declaration(OTHER, Signature(var_keyword=True)),))
-    propose(world, leader_id(world), Pause("peer", last_follower(world)))
+    commit(world, leader_id(world), Pause("peer", last_follower(world)))
     submit_tasks(world, STUCK, OTHER)
 
 
@@ -203,7 +203,7 @@ def test_tasks_that_cannot_run_add_nothing_to_other_calls(
 def test_resumed_tasks_start_before_a_task_that_is_submitted_with_the_resumption() -> None:
     world = keep_short_tasks(quiet_cluster(1))
     peer = running(world, "a")
-    propose(world, "a", Pause("queue", "default/stuck"))
+    commit(world, "a", Pause("queue", "default/stuck"))
     waiting = submit_tasks(world, STUCK, queue="stuck")
     peer.propose(Resume("queue", "default/stuck"), peer.now() + 10.0, ReplyRecorder())
     late = submit_tasks(world, 1, queue="stuck")
@@ -214,7 +214,7 @@ def test_resumed_tasks_start_before_a_task_that_is_submitted_with_the_resumption
 def test_new_task_does_not_take_the_quota_that_an_uncommitted_result_frees() -> None:
     world = keep_short_tasks(quiet_cluster(1))
     peer = running(world, "a")
-    propose(world, "a", SetNamespace("default", running=1))
+    commit(world, "a", SetNamespace("default", running=1))
     earlier = submit_tasks(world, 3)
     assert world.run_until(lambda: peer.attempts.finishing > 0, 1.0)
     late = submit_tasks(world, 1)

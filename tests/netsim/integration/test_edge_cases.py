@@ -12,15 +12,16 @@ from quorate.netsim.world.workers import SLOTS
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import NewTask, Retry, State, Succeeded
-from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, wait_for_reply, workers_of
-
-
-def submit_tasks(world: World, peer_id: str, tasks: list[NewTask], deadline_s: float = 10.0) -> ReplyRecorder:
-    reply = ReplyRecorder()
-    peer = running(world, peer_id)
-    peer.submit(tasks, peer.now() + deadline_s, reply)
-    world.wake(peer_id)
-    return reply
+from tests.netsim.cluster import (
+    ReplyRecorder,
+    cluster,
+    leader_id,
+    others,
+    running,
+    submit_tasks,
+    wait_for_reply,
+    workers_of,
+)
 
 
 def held_task(peer: Peer, *, args: bytes = b"{}") -> NewTask:

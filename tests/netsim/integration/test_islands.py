@@ -13,7 +13,17 @@ from quorate.netsim.world.workers import HandlerBehavior, StartedAttempt
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.options import Constraint, OnPartition, PartitionOptions
 from quorate.scheduling.model.task import TERMINAL_STATES, Failed, NewTask, Retry, State, Task, TaskId, TaskOptions
-from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, submit, wait_for_reply, workers_of
+from tests.netsim.cluster import (
+    ReplyRecorder,
+    cluster,
+    leader_id,
+    others,
+    running,
+    submit,
+    submit_tasks,
+    wait_for_reply,
+    workers_of,
+)
 
 RUN = TaskOptions(partition=PartitionOptions(run=True))
 
@@ -209,8 +219,7 @@ def test_island_retries_after_the_delay_that_the_handler_requests(monkeypatch: p
     peer = running(world, leader)
     args = msgspec.json.encode(HandlerBehavior(5.0, 2))
     task = NewTask(peer.new_id(), "sim.work", args, retry=Retry(max=2, on=("KeyError",)), options=options)
-    peer.submit([task], peer.now() + 10.0, ReplyRecorder())
-    world.wake(leader)
+    submit_tasks(world, leader, [task])
     assert world.run_until(lambda: runs_of(world, task.id) == [island], 5.0)
     with world.fault("partition", island):
         for seconds, attempts in [(14, 1), (2, 2), (13, 2), (3, 3)]:

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consensus.protocol.codec import decode_message, encode_message
-from quorate.consensus.protocol.commands import Command, Limits, OpenClientSession
+from quorate.consensus.protocol.commands import Limits, OpenClientSession
 from quorate.consensus.protocol.commands.entry import MAX_EXPIRED_CLIENTS
 from quorate.consensus.protocol.messages import AppendEntries, Keepalive, KeepaliveReply, Message, ReadIndexRequest
 from quorate.consensus.replica.settings import PeerSettings
@@ -17,18 +17,12 @@ from tests.netsim.cluster import (
     ended_everywhere,
     leader_id,
     others,
+    propose,
     running,
     start_peers,
     submit,
     wait_for_reply,
 )
-
-
-def propose(world: World, peer_id: str, command: Command) -> ReplyRecorder:
-    reply, peer = ReplyRecorder(), running(world, peer_id)
-    peer.propose(command, peer.now() + 5.0, reply)
-    world.wake(peer_id)
-    return reply
 
 
 def test_load_of_a_follower_reaches_every_peer_without_a_log_entry() -> None:

@@ -4,20 +4,12 @@ from math import inf
 
 import pytest
 
-from quorate.consensus.protocol.commands import Command, Done, Pause, Resume
+from quorate.consensus.protocol.commands import Pause, Resume
 from quorate.netsim.world.world import World
-from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, submit, wait_for_reply
+from tests.netsim.cluster import cluster, commit, leader_id, others, running, submit, wait_for_reply
 from tests.netsim.integration.test_islands import accept, runs_of, wait_for_offline_results
 
 QUEUE = "default/default"
-
-
-def commit(world: World, peer_id: str, command: Command) -> None:
-    peer, reply = running(world, peer_id), ReplyRecorder()
-    peer.propose(command, peer.now() + 5.0, reply)
-    world.wake(peer_id)
-    assert wait_for_reply(world, reply)
-    assert isinstance(reply.outcome, Done)
 
 
 def restart_alone(world: World, peer_id: str, off_s: float = 0.0) -> None:

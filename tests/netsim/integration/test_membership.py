@@ -9,21 +9,19 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
 from tests.netsim.cluster import (
     ReplyRecorder,
+    commit,
     ended_everywhere,
     has_session,
     leader_id,
     running,
+    start_peers,
     submit,
     wait_for_reply,
 )
 
 
 def cluster_with_six_spares() -> World:
-    world = World(5, conditions=Conditions(peers=9, spares=6))
-    for peer in world.ids:
-        world.start(peer)
-    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.initial_voters), 15.0)
-    return world
+    return start_peers(World(5, conditions=Conditions(peers=9, spares=6)))
 
 
 def change(world: World, via: str, peer: str, role: Role | None) -> ReplyRecorder:
@@ -90,11 +88,9 @@ def test_removed_peer_rejects_requests_while_the_cluster_finishes_its_tasks() ->
     again = change(world, remaining[0], removed, None)
     assert isinstance(again.outcome, Refused)
     assert again.outcome.reason == "unknown_peer"
-    leader, paused = leader_id(world), ReplyRecorder()
+    leader = leader_id(world)
     survivor = running(world, next(peer for peer in remaining if peer != leader))
-    survivor.propose(Pause("peer", leader), survivor.now() + 5.0, paused)
-    world.wake(survivor.id)
-    assert wait_for_reply(world, paused)
+    commit(world, survivor.id, Pause("peer", leader))
     assert isinstance(change(world, survivor.id, leader, None).outcome, Done)
     assert world.run_until(lambda: not survivor.machine.pauses, 10.0), "removing a peer must also remove its pause"
 

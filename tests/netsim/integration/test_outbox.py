@@ -9,7 +9,19 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.journal import Signalled
 from quorate.scheduling.model.task import NewTask, StartSignal, State, TaskOptions
-from tests.netsim.cluster import ReplyRecorder, cluster, leader_id, others, running, start_peers, submit, wait_for_reply
+from tests.netsim.cluster import (
+    ReplyRecorder,
+    cluster,
+    commit,
+    leader_id,
+    others,
+    propose,
+    running,
+    start_peers,
+    submit,
+    submit_tasks,
+    wait_for_reply,
+)
 
 
 def accept(world: World, peer_id: str, key: str = "", digest: bytes = b"", **fields: object) -> ReplyRecorder:
@@ -101,10 +113,7 @@ def test_outbox_retries_forwarding_tasks_that_hit_a_rate_limit() -> None:
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
-    limited, peer = ReplyRecorder(), running(world, leader)
-    peer.propose(SetNamespace("default", rate=1, burst=1), peer.now() + 10.0, limited)
-    world.wake(leader)
-    assert wait_for_reply(world, limited)
+    commit(world, leader, SetNamespace("default", rate=1, burst=1))
     with world.fault("partition", island):
         world.run(5.0)
         replies = [accept(world, island) for _ in range(4)]
@@ -116,20 +125,16 @@ def test_outbox_tasks_for_full_namespace_wait_without_blocking_other_namespaces(
     world = cluster()
     leader = leader_id(world)
     island = others(world, leader)[0]
-    limited, held, peer = ReplyRecorder(), ReplyRecorder(), running(world, leader)
-    peer.propose(SetNamespace("default", live=1), peer.now() + 10.0, limited)
-    peer.submit([blocker := NewTask(peer.new_id(), "sim.work", b"{}", held=True)], peer.now() + 10.0, held)
-    world.wake(leader)
-    assert wait_for_reply(world, limited)
-    assert wait_for_reply(world, held)
+    commit(world, leader, SetNamespace("default", live=1))
+    blocker = submit(world, leader, held=True)
+    assert wait_for_reply(world, blocker)
     with world.fault("partition", island):
         world.run(5.0)
         blocked, unblocked = accept(world, island), accept(world, island, namespace="other")
     assert world.run_until(lambda: outbox_entry(world, island, unblocked).state == "delivered", 20.0)
     world.run(3.0)
     assert outbox_entry(world, island, blocked).state == "waiting"
-    peer.propose(Cancel(blocker.id, ""), peer.now() + 10.0, ReplyRecorder())
-    world.wake(leader)
+    propose(world, leader, Cancel(blocker.task, ""))
     assert wait_until_drained(world, island)
     assert outbox_entry(world, island, blocked).state == "delivered"
 
@@ -241,10 +246,7 @@ def test_signal_with_start_whose_key_has_expired_takes_effect_once() -> None:
     peer = running(world, leader)
     options = TaskOptions(unique_key="cart")
     run = NewTask(peer.new_id(), "sim.work", b"{}", held=True, options=options)
-    submitted = ReplyRecorder()
-    peer.submit([run], peer.now() + 10.0, submitted)
-    world.wake(leader)
-    assert wait_for_reply(world, submitted)
+    assert wait_for_reply(world, submit_tasks(world, leader, [run]))
     world.run(1.0)
 
     def count_signals() -> int:

@@ -15,7 +15,15 @@ from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.model.task import NewTask, TaskId
 from quorate.scheduling.placement.score import Candidate, PlacementRequest, Weights
 from quorate.scheduling.placement.strategies import PlacementPolicy
-from tests.netsim.cluster import ReplyRecorder, cluster, ended_everywhere, running, wait_for_reply, workers_of
+from tests.netsim.cluster import (
+    cluster,
+    ended_everywhere,
+    has_session,
+    running,
+    submit_tasks,
+    wait_for_reply,
+    workers_of,
+)
 
 IN_EU = (Constraint("region", "=", ("eu",)),)
 REGIONS = {"a": "eu", "b": "eu", "c": "us"}
@@ -37,10 +45,7 @@ def submit(world: World, via: str, count: int, **options: Any) -> list[TaskId]:
         NewTask(id=peer.new_id(), handler="sim.work", args=b"{}", options=TaskOptions(**options) if options else None)
         for _ in range(count)
     ]
-    reply = ReplyRecorder()
-    peer.submit(tasks, peer.now() + 10.0, reply)
-    world.wake(via)
-    assert wait_for_reply(world, reply)
+    assert wait_for_reply(world, submit_tasks(world, via, tasks))
     return [task.id for task in tasks]
 
 
@@ -92,11 +97,6 @@ def test_placement_respects_constraints_and_capacity() -> None:
     for task in free:
         assert observer.started_on[task] <= {"b", "c"}, "the task ran on a peer with too few resources"
     assert all(not replica.machine.held_by(peer) for replica in peers(world) for peer in world.ids)
-
-
-def has_session(world: World, peer_id: str) -> bool:
-    peer = world.running(peer_id)
-    return peer is not None and peer.proctor.trusted(peer.now())
 
 
 def peers(world: World) -> list[Peer]:

@@ -5,7 +5,6 @@ from typing import get_args
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import (
-    Command,
     IdempotentCommand,
     Pause,
     SetPriority,
@@ -21,7 +20,15 @@ from quorate.scheduling.model.task import NewTask, State, TaskId, TaskOptions
 from quorate.scheduling.policy.priority import PriorityInputs, PriorityPolicy
 from quorate.scheduling.policy.recovery import FailureContext, FailureType, RecoveryAction, RecoveryDecision
 from tests.consensus.fsm.harness import ready_head
-from tests.netsim.cluster import ReplyRecorder, has_session, running, submit, wait_for_reply
+from tests.netsim.cluster import (
+    commit,
+    has_session,
+    running,
+    start_peers,
+    submit,
+    submit_tasks,
+    wait_for_reply,
+)
 
 
 class LastFirst:
@@ -46,13 +53,6 @@ class MixedPolicyWorld(World):
         return replace(super()._settings(peer), policy=POLICIES[peer])
 
 
-def propose(world: World, command: Command) -> None:
-    reply, peer = ReplyRecorder(), running(world, "a")
-    peer.propose(command, peer.now() + 10.0, reply)
-    world.wake("a")
-    assert wait_for_reply(world, reply, 11.0)
-
-
 def priority_offsets(world: World, peer: str) -> list[int | None]:
     tasks = sorted(running(world, peer).machine.tasks.values(), key=lambda task: task.seq)
     return [task.options.priority_offset_ms if task.options is not None else None for task in tasks]
@@ -60,10 +60,8 @@ def priority_offsets(world: World, peer: str) -> list[int | None]:
 
 def test_priority_policy_gets_the_cluster_time_on_a_host_with_a_wrong_clock() -> None:
     world = MixedPolicyWorld(1, 3)
-    for peer in world.ids:
-        world.start(peer)
-    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
-    propose(world, Pause("cluster", reason="keep tasks queued"))
+    start_peers(world)
+    commit(world, "a", Pause("cluster", reason="keep tasks queued"))
     for jump_ms in (0, 3_600_000):
         world.hosts["a"].clock.wall_offset_ms += jump_ms
         assert wait_for_reply(world, submit(world, "a"), 11.0)
@@ -76,17 +74,15 @@ def test_priority_policy_gets_the_cluster_time_on_a_host_with_a_wrong_clock() ->
 def test_different_or_failing_priority_policies_do_not_cause_divergence() -> None:
     """Only the peer that receives a submission computes the task's priority. The others replicate that value."""
     world = MixedPolicyWorld(1, 3)
-    for peer in world.ids:
-        world.start(peer)
-    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
-    propose(world, Pause("cluster", reason="keep tasks queued"))
+    start_peers(world)
+    commit(world, "a", Pause("cluster", reason="keep tasks queued"))
     replies = []
     for peer in ("a", "b", "c", "a"):
         replies.append(submit(world, peer))
         assert wait_for_reply(world, replies[-1], 11.0)
     offsets = priority_offsets(world, "a")
     assert [offset is not None for offset in offsets] == [True, False, False, True]
-    propose(world, SetPriority(replies[1].task, 7))
+    commit(world, "a", SetPriority(replies[1].task, 7))
     world.run(2.0)
     assert [priority_offsets(world, peer) for peer in world.ids] == [priority_offsets(world, "a")] * 3
     assert priority_offsets(world, "a")[1] is not None, "the receiving peer's policy must apply"
@@ -102,13 +98,13 @@ def test_priority_policy_applies_to_scheduled_tasks() -> None:
     world = MixedPolicyWorld(1, 1)
     world.start("a")
     assert world.run_until(lambda: has_session(world, "a"), 15.0)
-    propose(world, Pause("cluster", reason="keep tasks queued"))
+    commit(world, "a", Pause("cluster", reason="keep tasks queued"))
     peer = running(world, "a")
     spec = ScheduleSpec("every 1s", "UTC", NewTask(TaskId(""), "sim.work", b"{}"), overlap="allow")
     first_ms = world.hosts["a"].clock.wall_ms() // 1000 * 1000 + 1000
-    propose(world, SetSchedule("default", "beat", spec, first_ms))
-    propose(world, TriggerSchedule("default", "beat", peer.new_id()))
-    propose(world, IdempotentCommand("k", pack(TriggerSchedule("default", "beat", peer.new_id()))))
+    commit(world, "a", SetSchedule("default", "beat", spec, first_ms))
+    commit(world, "a", TriggerSchedule("default", "beat", peer.new_id()))
+    commit(world, "a", IdempotentCommand("k", pack(TriggerSchedule("default", "beat", peer.new_id()))))
     assert world.run_until(lambda: len(peer.machine.tasks) > 3, 10.0)
     assert None not in priority_offsets(world, "a")
 
@@ -137,18 +133,13 @@ class MixedRecoveryWorld(World):
 def test_different_recovery_strategies_do_not_cause_divergence() -> None:
     """A task interrupted by a peer failure is recovered with the strategy of the peer to which it was submitted."""
     world = MixedRecoveryWorld(2, 3)
-    for peer in world.ids:
-        world.start(peer)
-    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
+    start_peers(world)
     survivor, lost = "a", "c"
     pinned = TaskOptions(where=(Constraint("peer", "=", (lost,)),))
     states = {}
     for name, state in (("a", State.HELD), ("b", State.FAILED), ("c", State.READY)):
-        receiver, reply = running(world, name), ReplyRecorder()
-        task = NewTask(receiver.new_id(), "sim.work", b'{"run_s":60.0,"failures":0}', options=pinned)
-        receiver.submit([task], receiver.now() + 10.0, reply)
-        world.wake(name)
-        assert wait_for_reply(world, reply, 11.0)
+        task = NewTask(running(world, name).new_id(), "sim.work", b'{"run_s":60.0,"failures":0}', options=pinned)
+        assert wait_for_reply(world, submit_tasks(world, name, [task]), 11.0)
         states[task.id] = state
     machines = [running(world, peer).machine for peer in ("a", "b")]
     assert world.run_until(lambda: len(machines[0].running_on(lost)) == len(states), 10.0)

@@ -9,7 +9,7 @@ from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.world.workers import HandlerBehavior
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.task import TaskId
-from tests.netsim.cluster import ReplyRecorder, ended_everywhere, leader_id, others, running, submit
+from tests.netsim.cluster import ReplyRecorder, commit, ended_everywhere, leader_id, others, running, submit
 
 
 def start_cluster(seed: int) -> World:
@@ -33,12 +33,8 @@ def run_task(world: World, peer: str, *, key: str = "") -> TaskId:
 def purge(world: World, peer_id: str, tasks: list[TaskId]) -> None:
     peer = running(world, peer_id)
     found = [peer.find(task) for task in tasks]
-    reply = ReplyRecorder()
     named = tuple(purge_target(task) for task in found if task is not None)
-    peer.propose(PurgeTasks(named, peer.machine.index), peer.now() + 10.0, reply)
-    world.wake(peer_id)
-    assert world.run_until(lambda: reply.answered, 15.0)
-    assert reply.outcome == Done([""] * len(tasks)), reply.outcome
+    assert commit(world, peer_id, PurgeTasks(named, peer.machine.index)) == Done([""] * len(tasks))
 
 
 def finds(world: World, peer: str, tasks: list[TaskId]) -> list[bool]:
@@ -132,9 +128,6 @@ def test_retry_succeeds_although_the_tombstone_expires_after_its_lookup() -> Non
     assert world.run_until(lambda: first.answered and first.task in leader.machine.tombstones, 10.0)
     failed = leader.find(first.task)
     assert failed is not None
-    command, reply = look_up_retry(leader.replica, failed, None), ReplyRecorder()
+    command = look_up_retry(leader.replica, failed, None)
     assert world.run_until(lambda: first.task not in leader.machine.tombstones, 600.0)
-    leader.propose(command, leader.now() + 10.0, reply)
-    world.wake(leader.id)
-    assert world.run_until(lambda: reply.answered, 15.0)
-    assert isinstance(reply.outcome, Done), reply.outcome
+    commit(world, leader.id, command)

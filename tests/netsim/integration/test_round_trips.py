@@ -11,8 +11,17 @@ from quorate.consensus.protocol.messages import AppendEntries
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.world import World
 from tests.consensus.fsm.harness import purge_command
-from tests.netsim.cluster import ended_everywhere, leader_id, others, running, start_peers, submit, wait_for_reply
-from tests.netsim.integration.test_spreading import keep_short_tasks, propose, run_task
+from tests.netsim.cluster import (
+    commit,
+    ended_everywhere,
+    leader_id,
+    others,
+    running,
+    start_peers,
+    submit,
+    wait_for_reply,
+)
+from tests.netsim.integration.test_spreading import keep_short_tasks, run_task
 
 pytestmark = pytest.mark.exhaustive
 
@@ -97,7 +106,7 @@ def test_purge_reaches_quiet_followers_at_once() -> None:
         reply = submit(world, leader, args=INSTANT)
         world.run(0.33)
         machine = running(world, leader).machine
-        propose(world, leader, purge_command(machine, reply.task))
+        commit(world, leader, purge_command(machine, reply.task))
         world.run(0.003)
         assert [running(world, peer).find(reply.task) for peer in world.ids] == [None] * 3
 

@@ -8,8 +8,6 @@ import pytest
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.leader.cron import MAX_BACKOFF_S, MAX_IN_FLIGHT
 from quorate.consensus.protocol.commands import (
-    Command,
-    Done,
     PauseSchedule,
     ResumeSchedule,
     SetNamespace,
@@ -23,26 +21,16 @@ from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.schedules import CatchUp, Overlap
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId
 from tests.netsim.cluster import (
-    ReplyRecorder,
     cluster,
+    commit,
     has_session,
     leader_id,
     others,
     running,
-    wait_for_reply,
     workers_of,
 )
 
 TEMPLATE = NewTask(TaskId(""), "sim.work", b"{}")
-
-
-def propose(world: World, peer_id: str, command: Command) -> Done:
-    reply, peer = ReplyRecorder(), running(world, peer_id)
-    peer.propose(command, peer.now() + 10.0, reply)
-    world.wake(peer_id)
-    assert wait_for_reply(world, reply, 11.0)
-    assert isinstance(reply.outcome, Done), reply.outcome
-    return reply.outcome
 
 
 def create_schedule(
@@ -61,7 +49,7 @@ def create_schedule(
     assert table is not None
     first_ms = next_ms(parse_rule(rule), table, world.hosts[leader].clock.wall_ms())
     assert first_ms is not None
-    propose(world, leader, SetSchedule("default", "beat", spec, first_ms))
+    commit(world, leader, SetSchedule("default", "beat", spec, first_ms))
 
 
 def schedule_at(world: World, peer_id: str) -> ScheduleRecord:
@@ -236,14 +224,14 @@ def test_paused_schedule_fires_only_after_resume() -> None:
     create_schedule(world, "every 10s")
     world.run(15.0)
     leader = leader_id(world)
-    propose(world, others(world, leader)[0], PauseSchedule("default", "beat"))
+    commit(world, others(world, leader)[0], PauseSchedule("default", "beat"))
     before = occurrences(world, leader)
     world.run(60.0)
     assert occurrences(world, leader) == before
     now_ms = world.hosts[leader].clock.wall_ms()
     resume_ms = next_ms(parse_rule("every 10s"), fixed_offset_zone(0), now_ms)
     assert resume_ms is not None
-    propose(world, leader, ResumeSchedule("default", "beat", schedule_at(world, leader).generation, resume_ms))
+    commit(world, leader, ResumeSchedule("default", "beat", schedule_at(world, leader).generation, resume_ms))
     world.run(25.0)
     after = occurrences(world, leader)
     assert after[len(before)] == resume_ms
@@ -275,7 +263,7 @@ def test_overlapping_scheduled_runs_are_queued_and_run_one_at_a_time() -> None:
         assert sum(task.state is State.RUNNING for task in created_tasks(world, leader)) <= 1
     assert len([task for task in created_tasks(world, leader) if task.state is State.SUCCEEDED]) >= 3
     task = TaskId(running(world, leader).new_id())
-    assert propose(world, leader, TriggerSchedule("default", "beat", task, forced=True)).value == [task]
+    assert commit(world, leader, TriggerSchedule("default", "beat", task, forced=True)).value == [task]
     assert schedule_at(world, leader).last_ms > WALL_START_MS
 
 
@@ -291,8 +279,8 @@ def test_schedules_whose_tasks_are_rejected_do_not_block_other_schedules() -> No
     spec = ScheduleSpec("every 10s", "UTC", TEMPLATE, 0, "allow", "all", 3_600_000)
     first_ms = world.hosts[leader].clock.wall_ms() + 10_000
     for number in range(MAX_IN_FLIGHT + 20):
-        propose(world, leader, SetSchedule("shut", f"n{number}", spec, first_ms))
-    propose(world, leader, SetNamespace("shut", closed=True))
+        commit(world, leader, SetSchedule("shut", f"n{number}", spec, first_ms))
+    commit(world, leader, SetNamespace("shut", closed=True))
     create_schedule(world, "every 10s")
     world.run(65.0)
     seen = occurrences(world, leader_id(world))
@@ -300,7 +288,7 @@ def test_schedules_whose_tasks_are_rejected_do_not_block_other_schedules() -> No
     assert seen == list(range(seen[0], seen[-1] + 1, 10_000)), "an occurrence was lost"
     schedules = running(world, leader_id(world)).machine.schedules
     assert {schedule.fired for schedule in schedules.in_namespace("shut")} == {0}
-    propose(world, leader_id(world), SetNamespace("shut"))
+    commit(world, leader_id(world), SetNamespace("shut"))
     world.run(MAX_BACKOFF_S + 5.0)
     schedules = running(world, leader_id(world)).machine.schedules
     assert min(schedule.fired for schedule in schedules.in_namespace("shut")) > 0

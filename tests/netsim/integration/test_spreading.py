@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import Command, Pause, Resume, SetSchedule
+from quorate.consensus.protocol.commands import Pause, Resume, SetSchedule
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.workers import HANDLER, SimWorkers
 from quorate.netsim.world.world import World
@@ -13,7 +13,18 @@ from quorate.scheduling.cron.schedule import ScheduleSpec
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.options import Constraint
 from quorate.scheduling.model.task import NewTask, TaskId, TaskOptions
-from tests.netsim.cluster import ReplyRecorder, cluster, has_session, leader_id, others, running, submit, wait_for_reply
+from tests.netsim.cluster import (
+    ReplyRecorder,
+    cluster,
+    commit,
+    leader_id,
+    others,
+    running,
+    start_peers,
+    submit,
+    submit_tasks,
+    wait_for_reply,
+)
 
 pytestmark = pytest.mark.exhaustive
 
@@ -37,23 +48,12 @@ def run_task(world: World, via: str) -> float:
 
 
 def submit_batch(world: World, via: str, count: int, args: bytes, handler: str = HANDLER) -> None:
-    peer, reply = running(world, via), ReplyRecorder()
-    peer.submit([NewTask(peer.new_id(), handler, args) for _ in range(count)], peer.now() + 10.0, reply)
-    world.wake(via)
-    assert wait_for_reply(world, reply)
-
-
-def propose(world: World, via: str, command: Command) -> None:
-    peer, reply = running(world, via), ReplyRecorder()
-    peer.propose(command, peer.now() + 10.0, reply)
-    world.wake(via)
-    assert wait_for_reply(world, reply)
+    tasks = [NewTask(running(world, via).new_id(), handler, args) for _ in range(count)]
+    assert wait_for_reply(world, submit_tasks(world, via, tasks))
 
 
 def start(world: World) -> World:
-    for peer in world.ids:
-        world.start(peer)
-    assert world.run_until(lambda: all(has_session(world, peer) for peer in world.ids), 15.0)
+    start_peers(world)
     world.run(3.0)
     return world
 
@@ -113,7 +113,7 @@ def test_short_task_obeys_placement_and_pauses() -> None:
     world = keep_short_tasks(cluster())
     run_until_started(world, chain_of(world, 1, options=TaskOptions(prefer=(Constraint("peer", "in", ("c",)),))))
     assert starts(world) == {"c": 1}
-    propose(world, "a", Pause("peer", "a"))
+    commit(world, "a", Pause("peer", "a"))
     assert run_until_started(world, chain_of(world, 1), 2) == 1
     assert "a" not in starts(world)
 
@@ -138,11 +138,11 @@ def test_submissions_that_are_in_flight_together_spread_evenly() -> None:
 
 def test_new_tasks_go_to_the_least_loaded_peer() -> None:
     world = cluster()
-    propose(world, "a", Pause("peer", "c"))
+    commit(world, "a", Pause("peer", "c"))
     submit_batch(world, "a", 8, FOUR_SECONDS)
     world.run(0.1)
     assert starts(world) == {"a": 4, "b": 4}
-    propose(world, "a", Resume("peer", "c"))
+    commit(world, "a", Resume("peer", "c"))
     submit_batch(world, "a", 4, FOUR_SECONDS)
     world.run(0.1)
     assert starts(world) == {"a": 4, "b": 4, "c": 4}
@@ -159,8 +159,7 @@ def run_until_started(world: World, tasks: list[NewTask], count: int = 0) -> int
     Such a task was claimed in the log entry that made it ready.
     """
     peer = running(world, "a")
-    peer.submit(tasks, peer.now() + 10.0, ReplyRecorder())
-    world.wake("a")
+    submit_tasks(world, "a", tasks)
     assert world.run_until(lambda: len(world.started_attempts) == (count or len(tasks)), 30.0)
     world.run(0.1)
     records = [peer.find(attempt.attempt.task) for attempt in world.started_attempts]
@@ -197,7 +196,7 @@ def test_dependents_of_one_task_spread_evenly(width: int) -> None:
 
 def test_chain_avoids_a_paused_leader() -> None:
     world = cluster()
-    propose(world, "a", Pause("peer", leader_id(world)))
+    commit(world, "a", Pause("peer", leader_id(world)))
     assert run_until_started(world, chain_of(world, 10)) == 10
     assert leader_id(world) not in starts(world)
 
@@ -230,7 +229,7 @@ def test_tasks_of_schedules_spread_evenly() -> None:
     spec = ScheduleSpec("every 1h", "UTC", NewTask(TaskId(""), HANDLER, FOUR_SECONDS))
     due_ms = running(world, "a").wall_ms() + 2_000
     for number in range(12):
-        propose(world, "a", SetSchedule("default", f"report-{number}", spec, due_ms))
+        commit(world, "a", SetSchedule("default", f"report-{number}", spec, due_ms))
     assert world.run_until(lambda: len(world.started_attempts) == 12, 5.0)
     assert starts(world) == {"a": 4, "b": 4, "c": 4}
 
@@ -250,7 +249,7 @@ def test_unavailable_peer_does_not_delay_tasks(fault: str) -> None:
     leader = leader_id(world)
     absent = others(world, leader)[0]
     if fault == "drain":
-        propose(world, leader, Pause("peer", absent, drain_ms=0))
+        commit(world, leader, Pause("peer", absent, drain_ms=0))
     else:
         world.kill(absent)
     if fault == "restart":
@@ -318,10 +317,10 @@ def test_backlog_of_one_kind_of_handler_does_not_delay_the_other(monkeypatch: py
 def test_async_attempts_do_not_count_as_load_for_sync_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     world = async_cluster(monkeypatch, 3)
     for peer in "bc":
-        propose(world, "a", Pause("peer", peer))
+        commit(world, "a", Pause("peer", peer))
     submit_batch(world, "a", 300, FOUR_SECONDS, ASYNC_HANDLER)
     for peer in "bc":
-        propose(world, "a", Resume("peer", peer))
+        commit(world, "a", Resume("peer", peer))
     submit_batch(world, "a", 6, FOUR_SECONDS)
     world.run(0.05)
     assert starts(world) == {"a": 302, "b": 2, "c": 2}
@@ -329,10 +328,10 @@ def test_async_attempts_do_not_count_as_load_for_sync_tasks(monkeypatch: pytest.
 
 def test_sync_backlog_is_not_left_to_peers_that_have_only_async_slots_free(monkeypatch: pytest.MonkeyPatch) -> None:
     world = async_cluster(monkeypatch, 3)
-    propose(world, "a", Pause("peer", "c"))
+    commit(world, "a", Pause("peer", "c"))
     submit_batch(world, "a", 2 * THREADS + THREADS, FOUR_SECONDS)
     world.run(0.02)
-    propose(world, "a", Resume("peer", "c"))
+    commit(world, "a", Resume("peer", "c"))
     world.run(0.02)
     assert starts(world) == dict.fromkeys("abc", THREADS)
 
@@ -342,7 +341,7 @@ def test_attempts_of_a_failed_peer_are_requeued_even_if_it_held_over_a_thousand(
 ) -> None:
     world = async_cluster(monkeypatch, 3)
     for peer in "bc":
-        propose(world, "a", Pause("peer", peer))
+        commit(world, "a", Pause("peer", peer))
     for handler, count in ((ASYNC_HANDLER, ASYNC_SLOTS), (HANDLER, THREADS)):
         submit_batch(world, "a", count, b'{"run_s":60.0,"failures":0}', handler)
     world.run(0.1)

@@ -15,9 +15,17 @@ from quorate.netsim.world.world import World
 from quorate.scheduling.model.journal import Called, Suspend, WorkflowStatus
 from quorate.scheduling.model.options import Constraint, HandlerCall, TaskOptions
 from quorate.scheduling.model.task import AttemptOutcome, NewTask, Succeeded, TaskId, decode_timeline
-from tests.netsim.cluster import ReplyRecorder, has_session, leader_id, others, running, wait_for_reply, workers_of
+from tests.netsim.cluster import (
+    commit,
+    has_session,
+    leader_id,
+    others,
+    running,
+    submit_tasks,
+    wait_for_reply,
+    workers_of,
+)
 from tests.netsim.integration.test_round_trips import quiet_cluster
-from tests.netsim.integration.test_spreading import propose
 
 pytestmark = pytest.mark.exhaustive
 
@@ -36,13 +44,12 @@ class Flow:
         self.world, self.home = world, home
         self.id = self.start_on(home, lambda: self.submit(options))
         self.fence = self.starts(self.id)[0].attempt.fence
-        propose(world, home, AppendJournal(self.id, self.fence, 0, WorkflowStatus(0), ()))  # This opens the journal.
+        commit(world, home, AppendJournal(self.id, self.fence, 0, WorkflowStatus(0), ()))  # This opens the journal.
 
     def submit(self, options: TaskOptions | None = None, count: int = 1) -> TaskId:
-        peer, reply = running(self.world, self.home), ReplyRecorder()
+        peer = running(self.world, self.home)
         tasks = [NewTask(peer.new_id(), HANDLER, ENDLESS, options=options) for _ in range(count)]
-        peer.submit(tasks, peer.now() + 10.0, reply)
-        self.world.wake(self.home)
+        reply = submit_tasks(self.world, self.home, tasks)
         assert wait_for_reply(self.world, reply)
         return reply.task
 
@@ -71,7 +78,7 @@ class Flow:
         peer = running(self.world, self.home)
         child = NewTask(peer.new_id(), HANDLER, ENDLESS)
         records, stage = (Called(child.id, "task", HANDLER),), StageTasks((child,), peer.machine.index)
-        propose(self.world, self.home, AppendJournal(self.id, self.fence, 1, self.status(), records, stage))
+        commit(self.world, self.home, AppendJournal(self.id, self.fence, 1, self.status(), records, stage))
         return child.id
 
     def end(self, task: TaskId, outcome: AttemptOutcome) -> None:
@@ -87,7 +94,7 @@ class Flow:
         self.world.run(1.0)
 
     def signal(self, via: str) -> None:
-        propose(self.world, via, SendSignal(self.id, "go", b"1"))
+        commit(self.world, via, SendSignal(self.id, "go", b"1"))
 
     def continuation(self) -> tuple[str, bool]:
         """Return the peer of the second attempt, and whether the log entry that woke the workflow has claimed it."""
@@ -110,7 +117,7 @@ def test_signal_claims_the_workflow_for_its_caching_peer(home: str, via: str) ->
 def test_signal_with_an_idempotency_key_claims_the_workflow() -> None:
     flow = Flow(quiet_cluster(), "b")
     flow.wait_for_signal()
-    propose(flow.world, "a", IdempotentCommand("key", msgspec.msgpack.encode(SendSignal(flow.id, "go", b"1"))))
+    commit(flow.world, "a", IdempotentCommand("key", msgspec.msgpack.encode(SendSignal(flow.id, "go", b"1"))))
     assert flow.continuation() == ("b", True)
 
 
@@ -142,7 +149,7 @@ def test_workflow_moves_promptly_if_its_caching_peer_is_unavailable(fault: str) 
     if fault == "busy":
         flow.submit(on(home), SLOTS)
     elif fault == "drain":
-        propose(world, leader, Pause("peer", home, drain_ms=0))
+        commit(world, leader, Pause("peer", home, drain_ms=0))
     world.run(1.0)
     if fault in ("freeze", "kill"):
         getattr(world, fault)(home)
