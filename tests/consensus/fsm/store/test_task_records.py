@@ -1,5 +1,6 @@
 """Checks that packing saves memory and changes nothing else."""
 
+import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -19,6 +20,8 @@ from tests.consensus.fsm.test_determinism import encode_result
 STEPS = 300
 BACKLOG = 10_000
 BATCH = 1_250
+HANDLER = sys.intern("app.send_email")
+"""Interning it during a measurement could reallocate the table of interned strings, which takes about 2 MB."""
 
 WAITING: dict[str, tuple[Callable[[int], dict[str, Any]], int]] = {
     "ready": (lambda _: {}, 520),
@@ -170,4 +173,4 @@ def test_memory_per_waiting_task_is_bounded(kind: str, monkeypatch: pytest.Monke
 def client_task(number: int, options: dict[str, Any]) -> NewTask:
     """Build a task as a peer does for the Python client, which gives every task an idempotency key."""
     identity = {"key": f"auto-{number:031x}", "digest": number.to_bytes(16), "principal": "anonymous"}
-    return new(number, handler="app.send_email", args=b'{"user":%d}' % number, **identity, **options)
+    return new(number, handler=HANDLER, args=b'{"user":%d}' % number, **identity, **options)
