@@ -58,13 +58,13 @@ async def eventually_async(predicate: Callable[[], Awaitable[T]], within_s: floa
         raise _timeout_error(what, within_s, last) from None
 
 
-async def wait_until(predicate: Callable[[], object], within_s: float = 10.0) -> None:
+async def wait_until(predicate: Callable[[], object], within_s: float = 10.0, what: str = "the condition") -> None:
     """Poll a synchronous predicate without blocking the event loop."""
 
     async def check() -> object:
         return predicate()
 
-    await eventually_async(check, within_s)
+    await eventually_async(check, within_s, what)
 
 
 def _timeout_error(what: str, within_s: float, last: object) -> AssertionError:

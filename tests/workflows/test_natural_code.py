@@ -272,24 +272,6 @@ def test_effects_of_a_step_commit_with_its_outcome(cluster: Cluster) -> None:
     assert (cluster.task(task).result(), cluster.value("status"), error) == (2, 1, "StagedRefused")
 
 
-def test_step_that_exceeds_the_timeout_fails_inside_the_workflow(cluster: Cluster) -> None:
-    @quorate.step
-    def work(seconds: float) -> None:
-        if not quorate.current().sleep(seconds):
-            raise InterruptedError
-
-    def body() -> str:
-        for _ in range(4):
-            work(50)
-        try:
-            work(70)
-        except TimeoutError as error:
-            return str(error)
-        return ""
-
-    assert "step work timed out after 60 s" in run(cluster, body, timeout=60)
-
-
 def test_async_steps_run_concurrently_and_can_be_cancelled(cluster: Cluster) -> None:
     async def body() -> float:
         started = quorate.current().now()
@@ -347,19 +329,6 @@ def test_sync_body_races_a_signal_against_a_task(cluster: Cluster) -> None:
     cluster.signal(handle.id, "approval", "not a bool")
     cluster.signal(handle.id, approval, True)
     assert handle.result() == [True, 2]
-
-
-def test_restart_keeps_the_id_and_the_unread_signals(cluster: Cluster) -> None:
-    @quorate.workflow("natural.count")
-    def count(votes: list[bool]) -> list[bool]:
-        votes.append(approval.get())
-        return votes if len(votes) == 3 else quorate.restart(votes)
-
-    cluster.register(count)
-    handle = cluster.submit(count, [])
-    for vote in (True, False, True):
-        cluster.signal(handle.id, approval, vote)
-    assert handle.result() == [True, False, True]
 
 
 @pytest.mark.slow

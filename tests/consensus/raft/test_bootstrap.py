@@ -68,14 +68,6 @@ def test_forced_bootstrap_needs_only_a_majority() -> None:
     assert [entry for _, _, entry in world.nodes["c"].toy.items] == [b"before c"]
 
 
-def test_forced_bootstrap_fails_without_a_majority() -> None:
-    world = LabCluster(3)
-    world.nodes["a"].found = True
-    world.start("a")
-    world.run(30.0)
-    assert not world.nodes["a"].r.bootstrapped
-
-
 def test_single_peer_bootstraps_and_leads_immediately() -> None:
     world = LabCluster(4, peers=1).start()
     world.wait_for_leader(0.1)

@@ -17,7 +17,7 @@ from quorate.consensus.protocol.messages import (
 from quorate.consensus.protocol.ports import Disk, NoDescriptorError, Write
 from quorate.consensus.raft import RaftSettings
 from tests.consensus.raft import scripted
-from tests.consensus.raft.lab import SMALL, LabCluster
+from tests.consensus.raft.lab import SMALL, LabCluster, LabNode
 from tests.consensus.raft.solo import SoloRaft
 
 
@@ -183,14 +183,20 @@ def test_leader_sends_new_commit_index_to_followers_immediately() -> None:
     assert len(solo.all(AppendEntries)) == 2
 
 
-def test_lagging_follower_receives_snapshot_then_log() -> None:
-    world = LabCluster(5).start()
+def leave_follower_behind(seed: int) -> tuple[LabCluster, LabNode, str]:
+    """Return a cluster that has appended 300 entries since it lost a follower, its leader, and that follower."""
+    world = LabCluster(seed).start()
     leader = world.wait_for_leader()
     lagging = next(peer for peer in world.voters if peer != leader.peer)
     world.kill(lagging)
     for number in range(300):
         assert world.propose(b"%d" % number)
         world.run(0.003)
+    return world, leader, lagging
+
+
+def test_lagging_follower_receives_snapshot_then_log() -> None:
+    world, _, lagging = leave_follower_behind(seed=5)
     world.restart(lagging)
     world.until(lambda: len(world.nodes[lagging].toy.items) == 300, 10.0)
     assert world.nodes[lagging].r.counters.snapshots_installed >= 1
@@ -198,13 +204,7 @@ def test_lagging_follower_receives_snapshot_then_log() -> None:
 
 
 def test_snapshot_is_sent_and_installed_despite_a_shortage_of_file_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = LabCluster(5).start()
-    leader = world.wait_for_leader()
-    lagging = next(peer for peer in world.voters if peer != leader.peer)
-    world.kill(lagging)
-    for number in range(300):
-        assert world.propose(b"%d" % number)
-        world.run(0.003)
+    world, leader, lagging = leave_follower_behind(seed=5)
     world.restart(lagging)
     disk_type = type(leader.r.disk)
     read_at, fails = disk_type.read_at, itertools.cycle([True, False])
@@ -222,13 +222,7 @@ def test_snapshot_is_sent_and_installed_despite_a_shortage_of_file_descriptors(m
 
 
 def test_snapshot_transfer_resumes_after_reconnect() -> None:
-    world = LabCluster(6).start()
-    leader = world.wait_for_leader()
-    lagging = next(peer for peer in world.voters if peer != leader.peer)
-    world.kill(lagging)
-    for number in range(300):
-        assert world.propose(b"%d" % number)
-        world.run(0.003)
+    world, leader, lagging = leave_follower_behind(seed=6)
     chunks: list[int] = []
 
     def watch(_sender: str, to: str, message: object) -> bool:

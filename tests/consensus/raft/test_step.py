@@ -72,18 +72,6 @@ def test_contacts_follow_the_committed_configuration_while_a_later_one_is_pendin
     assert (solo.raft.contacts.committed.index, "e" in solo.raft.contacts.trusted) == (first, False)
 
 
-@pytest.mark.parametrize("is_log_entry", [True, False])
-def test_pending_write_needs_a_step_at_once_unless_a_flush_is_in_progress(is_log_entry: bool) -> None:
-    solo = leader()
-    for is_flushing in (False, True):
-        if is_log_entry:
-            assert solo.raft.propose(b"x")
-        else:
-            solo.raft.write_durably([Write("other", 0, b"data")], lambda: None)
-        assert (solo.raft.wake_at() > solo.now) is is_flushing
-        solo.step()
-
-
 def test_committed_entry_needs_a_step_at_once_unless_applying_is_paused() -> None:
     solo = follower(entries=1)
     solo.append("b", 1, (2, 1), [], commit=2)

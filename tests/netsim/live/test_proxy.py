@@ -8,7 +8,7 @@ import pytest
 
 from quorate.netsim.live.network.links import LoopbackNetwork, ProxyMesh
 from quorate.netsim.live.network.proxy import HOLD, OPEN, RESET, REVERSE, LinkProxy, LinkRule
-from tests.polling import eventually_async
+from tests.polling import wait_until
 
 SHORT_S = 0.2
 """Seconds to wait for data to arrive when the proxy is not blocking it."""
@@ -129,15 +129,11 @@ async def test_blocking_one_direction_leaves_the_other_direction_open(link: Link
     await connection.round_trip(b"x")
     await link.apply(LinkRule(holds=(REVERSE,)))
     connection.writer.write(b"there")
-    await eventually_async(lambda: _is(bytes(echo.received) == b"xthere"), 5.0, "forward traffic arrives")
+    await wait_until(lambda: bytes(echo.received) == b"xthere", 5.0, "forward traffic arrives")
     assert await connection.is_silent()
     await link.apply(OPEN)
     assert await connection.receive(5) == b"THERE"
     connection.writer.close()
-
-
-async def _is(condition: bool) -> bool:
-    return condition
 
 
 async def test_proxy_in_reset_mode_breaks_existing_and_new_connections(link: LinkProxy) -> None:
@@ -197,7 +193,7 @@ async def test_blocking_one_direction_affects_connections_opened_by_either_peer(
     by_b = Connection(*await asyncio.open_connection("127.0.0.1", links.port("b", "a")))
     by_a.writer.write(b"from a")
     by_b.writer.write(b"from b")
-    await eventually_async(lambda: _is(bytes(a.received) == b"from b"), 5.0, "traffic from b arrives")
+    await wait_until(lambda: bytes(a.received) == b"from b", 5.0, "traffic from b arrives")
     assert await by_b.is_silent(), "replies from a must also be held"
     assert not b.received
     await links.apply("a", "b")

@@ -16,6 +16,7 @@ from quorate.scheduling.model.task import State
 from tests.formats.files import GOLDEN_DIR, HISTORY, ended
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, wait_until_durable
 from tests.node.history.rows import row
+from tests.node.history.test_damage import read_files
 
 FILES = sorted(GOLDEN_DIR.rglob(HISTORY))
 
@@ -66,10 +67,6 @@ def later_release(*migrations: Migration) -> Iterator[None]:
 def query(path: Path, sql: str) -> list[Any]:
     with closing(sqlite3.connect(path)) as connection:
         return connection.execute(sql).fetchall()
-
-
-def read_files(directory: Path) -> dict[str, bytes]:
-    return {file.name: file.read_bytes() for file in directory.iterdir()}
 
 
 async def append_and_read_all(harness: HistoryHarness, end_seq: int) -> None:

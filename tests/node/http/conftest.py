@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 from prometheus_client import CollectorRegistry
 
+from quorate import AsyncClient
 from quorate.consensus.peer import Peer
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import Address, ClusterConfig, PeerConfig
@@ -28,15 +29,20 @@ class Site:
     http: aiohttp.ClientSession
     registry: CollectorRegistry
 
-    async def post(self, path: str, body: object, **headers: str) -> tuple[int, Any]:
+    async def request(self, method: str, path: str, body: object = None, **headers: str) -> tuple[int, Any]:
+        """Return the status and the JSON body of the response. Underscores in header names stand for hyphens."""
         header_map = {name.replace("_", "-"): value for name, value in headers.items()}
-        async with self.http.post(path, json=body, headers=header_map) as response:
+        async with self.http.request(method, path, json=body, headers=header_map) as response:
             return response.status, await response.json(content_type=None)
 
     async def get(self, path: str, **headers: str) -> tuple[int, Any]:
-        header_map = {name.replace("_", "-"): value for name, value in headers.items()}
-        async with self.http.get(path, headers=header_map) as response:
-            return response.status, await response.json(content_type=None)
+        return await self.request("GET", path, **headers)
+
+    async def post(self, path: str, body: object, **headers: str) -> tuple[int, Any]:
+        return await self.request("POST", path, body, **headers)
+
+    async def put(self, path: str, body: object, **headers: str) -> tuple[int, Any]:
+        return await self.request("PUT", path, body, **headers)
 
 
 LOCAL_PEER = PeerConfig("a", Path("data"), Address("127.0.0.1", 7101), Address("127.0.0.1", 8101))
@@ -78,6 +84,12 @@ async def open_site() -> AsyncIterator[OpenSite]:
 @pytest.fixture
 async def site(open_site: OpenSite) -> Site:
     return await open_site()
+
+
+@pytest.fixture
+async def client(site: Site) -> AsyncIterator[AsyncClient]:
+    async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as connected:
+        yield connected
 
 
 @pytest.fixture

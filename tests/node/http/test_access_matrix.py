@@ -5,10 +5,7 @@ new namespaced endpoint fails until `access_cases.py` shows how to call it for a
 """
 
 import dataclasses
-import importlib
 import json
-import pkgutil
-from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
@@ -16,7 +13,6 @@ from urllib.parse import urlencode
 import pytest
 from aiohttp import ClientResponse, WSServerHandshakeError
 
-import quorate.api
 from quorate.api import channel
 from quorate.api.endpoint import ANY_PERMISSION, Endpoint
 from quorate.node.http import HttpSettings
@@ -39,6 +35,7 @@ from tests.node.http.access_cases import (
 )
 from tests.node.http.channel_client import open_channel
 from tests.node.http.conftest import JOIN_BUNDLE, OpenSite, Site
+from tests.node.http.test_openapi import declared_endpoints
 
 PUBLIC = {"livez", "readyz", "authorities", "join"}
 """The only operations that need no credentials. A join request carries its own token."""
@@ -52,14 +49,6 @@ PEER_ONLY = {"revocation_exchange"}
 """Operations that no client may call, whatever its permissions."""
 
 SCOPED = frozenset([OWN])
-
-
-def declared_endpoints() -> Iterator[Endpoint[Any]]:
-    for module in pkgutil.iter_modules(quorate.api.__path__, "quorate.api."):
-        for value in vars(importlib.import_module(module.name)).values():
-            for candidate in value.values() if isinstance(value, dict) else [value]:
-                if isinstance(candidate, Endpoint):
-                    yield candidate
 
 
 ENDPOINTS = {endpoint.name: endpoint for endpoint in [*declared_endpoints(), *(route.endpoint for route in ROUTES)]}

@@ -17,7 +17,7 @@ from quorate.node.http.connection_limits import ConnectionLimiter, address_group
 from quorate.node.http.overload import RequestPermit
 from quorate.node.http.request import HttpRequest
 from tests.node.http.conftest import OpenSite, Site
-from tests.polling import eventually_async
+from tests.polling import eventually_async, wait_until
 
 HEAD = b"POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
 
@@ -78,7 +78,7 @@ async def test_request_that_arrives_while_the_peer_is_paused_is_served(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port)
-    await eventually_async(lambda: _is(site.server._limiter.pending == 1), 2.0)
+    await wait_until(lambda: site.server._limiter.pending == 1, 2.0)
     site.server.sweeper.stop()
     writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
     resumed_at = asyncio.get_running_loop().time() + 60
@@ -119,7 +119,7 @@ async def test_header_timeout_applies_to_keepalive_connections(open_site: OpenSi
     writer.write(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
     await reader.readuntil(b"ok\n")
     idle_until = asyncio.get_running_loop().time() + 0.8  # An idle connection may outlast the header timeout.
-    await eventually_async(lambda: _is(asyncio.get_running_loop().time() > idle_until), 2.0)
+    await wait_until(lambda: asyncio.get_running_loop().time() > idle_until, 2.0)
     writer.write(b"GET /livez HTTP/1.1\r\n")
     assert _status(await asyncio.wait_for(reader.read(), 3.0)) == 408
     writer.close()
@@ -147,7 +147,7 @@ async def test_oldest_connection_with_incomplete_request_gets_429_at_per_address
     site = await open_site(HttpSettings(limits=HttpLimits(connections_per_address=2)))
     first, first_writer = await asyncio.open_connection("127.0.0.1", site.port)
     first_writer.write(b"GET /li")
-    await eventually_async(lambda: _is(site.server._limiter.pending == 1), 2.0)
+    await wait_until(lambda: site.server._limiter.pending == 1, 2.0)
     others = [await asyncio.open_connection("127.0.0.1", site.port) for _ in range(2)]
     response = await asyncio.wait_for(first.read(), 2.0)
     assert _status(response) == 429
@@ -246,7 +246,7 @@ async def test_half_closed_connection_is_released(site: Site) -> None:
     response = await asyncio.wait_for(reader.read(), 2.0)
     assert _status(response) in (0, 201)
     writer.close()
-    await eventually_async(lambda: _is(len(site.server._limiter) == 0), 2.0)
+    await wait_until(lambda: len(site.server._limiter) == 0, 2.0)
 
 
 async def test_expect_100_continue_is_answered_before_the_body(site: Site) -> None:
@@ -273,7 +273,7 @@ async def test_client_that_stops_reading_response_is_disconnected(open_site: Ope
     reader, writer = await asyncio.open_connection("127.0.0.1", site.port, limit=1024)
     writer.write(b"GET /v1/tasks HTTP/1.1\r\nHost: localhost\r\n\r\n")
     assert _status(await reader.readline()) == 200
-    await eventually_async(lambda: _is(len(site.server._limiter) == 0), 5.0, "the connection is dropped")
+    await wait_until(lambda: len(site.server._limiter) == 0, 5.0, "the connection is dropped")
     writer.close()
 
 
@@ -281,7 +281,7 @@ async def test_concurrent_request_limit_returns_429(open_site: OpenSite) -> None
     site = await open_site(HttpSettings(limits=HttpLimits(requests=1), request_timeout_s=60.0))
     site.peer.quorum = False
     pending = asyncio.create_task(site.get("/v1/tasks"))
-    await eventually_async(lambda: _is(bool(site.peer.reads)), 2.0)
+    await wait_until(lambda: site.peer.reads, 2.0)
     assert (await site.get("/openapi.json"))[0] == 429
     pending.cancel()
 
@@ -402,7 +402,3 @@ async def test_rejected_join_requests_do_not_leak_memory(site: Site) -> None:
         assert (await site.post("/v1/cluster/join", body))[0] == 403
     gc.collect()
     assert sum(type(item) is HttpRequest and item.raw.path == "/v1/cluster/join" for item in gc.get_objects()) <= 1
-
-
-async def _is(condition: bool) -> bool:
-    return condition

@@ -17,7 +17,7 @@ from quorate.node.http import HttpLimits, HttpServer, HttpSettings, create_serve
 from quorate.node.security.tls import ReloadableTls, identify_certificate
 from tests.node.http.fake_peer import FakePeer
 from tests.node.security.certificates import files_of, with_certificates
-from tests.polling import eventually_async
+from tests.polling import wait_until
 
 TlsServer = tuple[HttpServer, int, Path]
 
@@ -92,7 +92,7 @@ async def test_incomplete_handshake_times_out(place: TlsServer, sent: bytes) -> 
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(sent)
     await asyncio.wait_for(reader.read(), 3.0)
-    await eventually_async(lambda: _is(len(server._limiter) == 0), 2.0)
+    await wait_until(lambda: len(server._limiter) == 0, 2.0)
     writer.close()
 
 
@@ -106,10 +106,6 @@ async def test_handshake_flood_does_not_block_other_clients(place: TlsServer) ->
     await asyncio.gather(*(writer.wait_closed() for _, writer in attackers), return_exceptions=True)
 
 
-async def _is(condition: bool) -> bool:
-    return condition
-
-
 async def test_client_disconnect_cancels_waiting_request_cleanly(place: TlsServer) -> None:
     raised: list[dict[str, object]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: raised.append(context))
@@ -121,15 +117,8 @@ async def test_client_disconnect_cancels_waiting_request_cleanly(place: TlsServe
     body = b'{"handler": "shop.ship"}'
     head = "POST /v1/tasks HTTP/1.1\r\nHost: localhost\r\nPrefer: wait=60\r\nContent-Type: application/json\r\n"
     writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
-
-    async def working() -> bool:
-        return len(asyncio.all_tasks()) > before
-
-    async def is_idle() -> bool:
-        return len(asyncio.all_tasks()) <= before
-
-    await eventually_async(working, 5.0, "the request is in progress")
+    await wait_until(lambda: len(asyncio.all_tasks()) > before, 5.0, "the request is in progress")
     writer.close()
-    await eventually_async(is_idle, 5.0, "nothing is worked on")
+    await wait_until(lambda: len(asyncio.all_tasks()) <= before, 5.0, "nothing is worked on")
     assert raised == []
     await asyncio.wait_for(reader.read(), 5.0)

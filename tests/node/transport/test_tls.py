@@ -9,6 +9,7 @@ import pytest
 
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
 from quorate.netsim.live.network.ports import free_ports
+from quorate.node.config import ClusterConfig
 from quorate.node.security.tls import ReloadableTls
 from quorate.node.transport.frames import WireError
 from quorate.node.transport.handshake import HandshakeRejection, encode_hello
@@ -23,12 +24,12 @@ def ports() -> dict[str, int]:
     return dict(zip("ab", free_ports(2), strict=True))
 
 
+def create_pair(config: ClusterConfig, ports: dict[str, int]) -> list[TransportHarness]:
+    return [TransportHarness(peer, ports, ReloadableTls(config, peer)) for peer in "ab"]
+
+
 async def test_peers_exchange_frames_over_tls(tmp_path: Path, ports: dict[str, int]) -> None:
-    config = with_certificates(tmp_path)
-    a, b = (
-        TransportHarness("a", ports, ReloadableTls(config, "a")),
-        TransportHarness("b", ports, ReloadableTls(config, "b")),
-    )
+    a, b = create_pair(with_certificates(tmp_path), ports)
     async with running(a, b):
         await wait_until(lambda: a.sends_to("b") and b.sends_to("a"))
         sent = [b"%d" % n * 100 for n in range(500)] + [bytes(3_000_000)]
@@ -60,11 +61,7 @@ async def test_certificate_of_another_cluster_is_rejected(tmp_path: Path, ports:
 
 
 async def test_plaintext_and_idle_connections_do_not_block_peers(tmp_path: Path, ports: dict[str, int]) -> None:
-    config = with_certificates(tmp_path)
-    a, b = (
-        TransportHarness("a", ports, ReloadableTls(config, "a")),
-        TransportHarness("b", ports, ReloadableTls(config, "b")),
-    )
+    a, b = create_pair(with_certificates(tmp_path), ports)
     async with running(b):
         reader, plain = await asyncio.open_connection("127.0.0.1", ports["b"])
         plain.write(b"GET / HTTP/1.1\r\n\r\n")
@@ -103,10 +100,7 @@ async def test_rejection_right_after_the_tls_handshake_leaves_later_connections_
     tmp_path: Path, ports: dict[str, int]
 ) -> None:
     config = with_certificates(tmp_path)
-    a, b = (
-        TransportHarness("a", ports, ReloadableTls(config, "a")),
-        TransportHarness("b", ports, ReloadableTls(config, "b")),
-    )
+    a, b = create_pair(config, ports)
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     session = ReloadableTls(config, "a").raft_client().wrap_bio(incoming, outgoing)
     b.reject_with = "the certificate is revoked"

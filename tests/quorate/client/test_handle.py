@@ -139,23 +139,21 @@ def test_many_separate_waits_all_complete(cluster: FakeCluster, client: Client) 
     assert {future.result(10).result for future in futures} == {1}
 
 
+def run_program(cluster: FakeCluster, program: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    command = [sys.executable, "-c", program, *arguments]
+    environment = {**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.endpoints)}
+    result = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 0, result.stderr
+    return result
+
+
 def test_completion_token_works_in_another_process(cluster: FakeCluster, client: Client) -> None:
     handle = client.submit("builtin.echo", n=7)
     program = (
         "import sys, json, quorate; h = quorate.Client().task(sys.argv[1]);"
         " print(json.dumps([h.id, h.result(timeout=10)]))"
     )
-    environment = {**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.endpoints)}
-    result = subprocess.run(
-        [sys.executable, "-c", program, handle.id],
-        cwd=ROOT,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert result.returncode == 0, result.stderr
+    result = run_program(cluster, program, handle.id)
     assert json.loads(result.stdout) == [handle.id, {"n": 7}]
     assert result.stderr == "", "an unclosed client must exit without warnings"
 
@@ -176,17 +174,7 @@ def test_forked_child_uses_its_own_connections_and_idempotency_keys(cluster: Fak
         " b = c.submit('builtin.echo', 2); b.result(10);"
         " os.write(1, b.key.encode() + b' '); os._exit(0) if pid == 0 else os.waitpid(pid, 0); c.close()"
     )
-    environment = {**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.endpoints)}
-    result = subprocess.run(
-        [sys.executable, "-c", program],
-        cwd=ROOT,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert result.returncode == 0, result.stderr
+    result = run_program(cluster, program)
     assert len(set(result.stdout.split())) == 2
     assert len(cluster.tasks) == 3
 

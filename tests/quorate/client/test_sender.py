@@ -16,7 +16,7 @@ from quorate.client import aio, default, threads
 from quorate.client.aio import AsyncHandle
 from quorate.client.default_handles import CheckedHandle, ThreadedHandle
 from quorate.client.handle import Handle
-from tests.polling import eventually, eventually_async
+from tests.polling import eventually, wait_until
 from tests.quorate.fake_cluster import NO_QUORUM, FakeCluster, fake_cluster
 
 NO_QUORUM_LINE = {"status": 503, "type": "urn:quorate:problem:no_quorum", "detail": "no majority"}
@@ -40,13 +40,9 @@ async def test_frozen_requests_do_not_block_later_calls_and_close_ends_them(
 ) -> None:
     monkeypatch.setattr("quorate.client.sender.HOLD_S", 1.0)  # A busy host must not split the batch.
     cluster.peers[0].script.extend(["freeze"] * 3)
-
-    async def are_frozen() -> bool:
-        return len(cluster.peers[0].requests) == 3
-
     async with AsyncClient(cluster.endpoints[:1]) as client:
         frozen = [asyncio.create_task(client.submit("builtin.noop")) for _ in range(5)]
-        await eventually_async(are_frozen, 10.0, "three frozen requests")
+        await wait_until(lambda: len(cluster.peers[0].requests) == 3, 10.0, "three frozen requests")
         await client.submit("builtin.noop")
     errors = await asyncio.gather(*frozen, return_exceptions=True)
     assert {type(error) for error in errors} == {quorate.OutcomeUnknownError}
@@ -184,23 +180,17 @@ async def test_client_works_after_the_application_has_cancelled_all_tasks(cluste
 
 @pytest.mark.parametrize("remaining", [0, 1])
 async def test_shared_request_is_retried_only_while_a_caller_waits(cluster: FakeCluster, remaining: int) -> None:
-    async def is_frozen() -> bool:
-        return bool(cluster.peers[0].requests)
-
-    async def has_ended() -> bool:
-        return not client._core.sender._lanes
-
     cluster.peers[0].script.append("freeze")
     async with AsyncClient(cluster.endpoints) as client:
         client._core.sender._force_batching_until = math.inf  # All calls share the first request.
         calls = [asyncio.create_task(client.submit("builtin.echo", n)) for n in range(3)]
-        await eventually_async(is_frozen, 10.0, "the request is frozen")
+        await wait_until(lambda: cluster.peers[0].requests, 10.0, "the request is frozen")
         for call in calls[remaining:]:
             call.cancel()
         await asyncio.wait(calls[remaining:])
         cluster.kill(cluster.peers[0])
         await asyncio.gather(*calls[:remaining])
-        await eventually_async(has_ended, 20.0, "the request has ended")
+        await wait_until(lambda: not client._core.sender._lanes, 20.0, "the request has ended")
     assert bool(cluster.tasks) == bool(remaining)
 
 
@@ -263,23 +253,17 @@ async def test_cancelled_asubmit_is_not_retried(
         finally:
             ended.set()
 
-    async def is_frozen() -> bool:
-        return bool(cluster.peers[0].requests)
-
-    async def has_ended() -> bool:
-        return ended.is_set() and not client._core.sender._lanes
-
     ended = threading.Event()
     cluster.peers[0].script.append("freeze")
     with Client(cluster.endpoints, middleware=[observe]) as client:
         monkeypatch.setattr(default, "_configured", client)
         client._core.sender._force_batching_until = math.inf if is_shared else 0.0
         call = asyncio.create_task(default.submit_async({"handler": "builtin.noop"}))
-        await eventually_async(is_frozen, 10.0, "the request is frozen")
+        await wait_until(lambda: cluster.peers[0].requests, 10.0, "the request is frozen")
         call.cancel()
         await asyncio.wait([call])
         cluster.kill(cluster.peers[0])
-        await eventually_async(has_ended, 20.0, "the request has ended")
+        await wait_until(lambda: ended.is_set() and not client._core.sender._lanes, 20.0, "the request has ended")
     assert not cluster.tasks
 
 
@@ -310,22 +294,16 @@ async def test_cancelled_call_of_a_threaded_handle_is_not_retried(
     def count_requests() -> int:
         return sum(task in path for peer in cluster.peers for _, path, *_ in peer.requests)
 
-    async def is_frozen() -> bool:
-        return count_requests() == 1
-
-    async def has_ended() -> bool:
-        return slots._value == threads.MAX_THREADS
-
     task = client.submit({"handler": "builtin.noop", "held": True}).id
     for peer in cluster.peers:
         peer.script.append("freeze")
     handle = ThreadedHandle(handle_type(client._runner, task, ""))
     call = asyncio.create_task(getattr(handle, method)(*args))
-    await eventually_async(is_frozen, 10.0, "the request is frozen")
+    await wait_until(lambda: count_requests() == 1, 10.0, "the request is frozen")
     slots = threads._thread_slots[asyncio.get_running_loop()]
     call.cancel()
     await asyncio.wait([call])
-    await eventually_async(has_ended, 20.0, "the thread has ended")
+    await wait_until(lambda: slots._value == threads.MAX_THREADS, 20.0, "the thread has ended")
     assert count_requests() == 1
 
 

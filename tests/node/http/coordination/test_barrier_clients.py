@@ -1,7 +1,6 @@
 """Tests for barriers through both clients, against a real state machine."""
 
 import asyncio
-from collections.abc import AsyncIterator
 
 import pytest
 
@@ -13,12 +12,6 @@ from quorate.errors import ConflictError, NotFoundError
 from tests.node.http.conftest import Site
 from tests.node.http.coordination.test_barriers import wait_for_arrivals
 from tests.polling import wait_until
-
-
-@pytest.fixture
-async def client(site: Site) -> AsyncIterator[AsyncClient]:
-    async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as connected:
-        yield connected
 
 
 async def test_barrier_can_be_reused_by_a_mix_of_threads_and_asyncio_tasks(site: Site, client: AsyncClient) -> None:

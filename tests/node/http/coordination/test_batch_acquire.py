@@ -10,15 +10,12 @@ from quorate.client.aio import AsyncClient
 from quorate.client.protocol.messages import ClientRequest
 from quorate.consensus.protocol.commands import Acquire, Outcome, Refused
 from tests.node.http.conftest import Site
-from tests.polling import eventually_async
+from tests.node.http.coordination.test_locks import open_session
+from tests.polling import eventually_async, wait_until
 
 
 def lock_request(name: str, key: str, **body: Any) -> dict[str, Any]:
     return {"kind": "lock", "name": name, "key": key, "body": {"owner": key, **body}}
-
-
-async def open_session(site: Site) -> str:
-    return str((await site.post("/v1/sessions", {"ttl": 10}))[1]["id"])
 
 
 async def acquire_batch(site: Site, session: str, *requests: dict[str, Any], wait: float = 0) -> list[tuple[str, int]]:
@@ -48,11 +45,7 @@ async def test_batch_response_streams_initial_status_and_then_each_lock_acquisit
             wait=5,
         )
     )
-
-    async def all_proposed() -> bool:
-        return proposal_count(site) == 4
-
-    await eventually_async(all_proposed, 5)
+    await wait_until(lambda: proposal_count(site) == 4, 5)
     assert (await site.post("/v1/locks/door/release", {"session": session, "owner": "a"}))[0] == 204
     lines = await batch
     assert sorted(lines[:4]) == [("a", 200), ("b", 202), ("c", 409), ("d", 200)]
@@ -141,17 +134,9 @@ async def test_client_disconnect_before_response_removes_server_side_listener(
     with monkeypatch.context() as slow:
         slow.setattr(site.peer, "propose", lambda *args: late.append(args))
         pending = asyncio.create_task(acquire_batch(site, session, lock_request("door", "b", wait=9), wait=5))
-
-        async def is_proposed() -> bool:
-            return bool(late)
-
-        await eventually_async(is_proposed, 5)
+        await wait_until(lambda: late, 5)
         pending.cancel()
-
-        async def is_gone() -> bool:
-            return site.server._service.waiters.waiting == 0
-
-        await eventually_async(is_gone, 5)
+        await wait_until(lambda: site.server._service.waiters.waiting == 0, 5)
     command, deadline, reply = late[0]
     replied = asyncio.Event()
 

@@ -19,13 +19,7 @@ from quorate.errors import ConflictError, LeaseLostError, RequestRejectedError
 from quorate.node.http import event_info
 from quorate.platforms import boottime_s
 from tests.node.http.conftest import OpenSite, Site
-from tests.polling import eventually_async
-
-
-@pytest.fixture
-async def client(site: Site) -> AsyncIterator[AsyncClient]:
-    async with AsyncClient(f"127.0.0.1:{site.port}", timeout=5) as connected:
-        yield connected
+from tests.polling import eventually_async, wait_until
 
 
 @pytest.fixture
@@ -179,11 +173,7 @@ async def test_client_notices_forced_release_of_its_lock_at_next_session_renewal
 ) -> None:
     grant = await client.lock("door", ttl=1).acquire()
     assert await other.lock("door").force_release("host failure") == [grant.fence]
-
-    async def is_lost() -> bool:
-        return grant.lost
-
-    await eventually_async(is_lost, 3)
+    await wait_until(lambda: grant.lost, 3)
     assert [holder.revoked for holder in (await other.lock("door").info()).holders] == [True]
     with pytest.raises(LeaseLostError):
         await grant.release()
@@ -200,10 +190,10 @@ async def test_client_releases_lock_acquired_by_delayed_duplicate_request(site: 
     await grant.release()
     site.peer.propose(command, site.peer.now() + 1, lambda _outcome, _index: None)
 
-    async def is_free() -> bool:
+    def is_free() -> bool:
         return any(type(item).__name__ == "Withdraw" for item in site.peer.called) and holder_count(site) == 0
 
-    await eventually_async(is_free, 3)
+    await wait_until(is_free, 3)
 
 
 async def test_waiter_keeps_queue_position_after_failover(site: Site, open_site: OpenSite, client: AsyncClient) -> None:
@@ -224,11 +214,7 @@ async def test_waiter_keeps_queue_position_after_failover(site: Site, open_site:
 async def test_idle_session_is_closed(site: Site, client: AsyncClient) -> None:
     async with client.lock("door", ttl=1):
         assert len(site.peer.machine.coordination.sessions) == 1
-
-    async def has_ended() -> bool:
-        return not site.peer.machine.coordination.sessions
-
-    await eventually_async(has_ended, 5)
+    await wait_until(lambda: not site.peer.machine.coordination.sessions, 5)
     async with client.lock("door", ttl=1):
         assert holder_count(site) == 1
 

@@ -18,9 +18,7 @@ NIGHTLY = {
 
 
 async def put(site: Site, name: str, body: dict[str, Any], **headers: str) -> tuple[int, Any]:
-    header_map = {key.replace("_", "-"): value for key, value in headers.items()}
-    async with site.http.put(f"/v1/configs/{name}", json=body, headers=header_map) as response:
-        return response.status, await response.json(content_type=None)
+    return await site.put(f"/v1/configs/{name}", body, **headers)
 
 
 async def test_task_config_can_be_created_read_listed_and_deleted(site: Site) -> None:

@@ -20,19 +20,14 @@ NIGHTLY: dict[str, Any] = {
 }
 
 
-async def put(site: Site, path: str, body: object) -> tuple[int, Any]:
-    async with site.http.put(path, json=body) as response:
-        return response.status, await response.json(content_type=None)
-
-
 async def test_schedule_can_be_created_read_and_updated(site: Site) -> None:
-    status, data = await put(site, "/v1/schedules/nightly?namespace=shop", NIGHTLY)
+    status, data = await site.put("/v1/schedules/nightly?namespace=shop", NIGHTLY)
     assert (status, data["namespace"], data["name"]) == (201, "shop", "nightly")
     for field in ("rule", "zone", "jitter", "overlap", "catch_up", "catch_up_window", "deadline_after"):
         assert data[field] == NIGHTLY[field], field
     assert data["args"] == {"all": True}
     assert hlc.parse_rfc3339(data["next"]) > START_MS
-    status, again = await put(site, "/v1/schedules/nightly?namespace=shop", {**NIGHTLY, "overlap": "skip"})
+    status, again = await site.put("/v1/schedules/nightly?namespace=shop", {**NIGHTLY, "overlap": "skip"})
     assert (status, again["overlap"], again["next"]) == (200, "skip", data["next"])
     assert (await site.get("/v1/schedules/nightly?namespace=shop"))[1] == again
     assert (await site.get("/v1/schedules"))[1] == {"schedules": [again], "cursor": None}
@@ -41,7 +36,7 @@ async def test_schedule_can_be_created_read_and_updated(site: Site) -> None:
 
 async def test_upcoming_runs_are_marked_when_affected_by_a_daylight_saving_change(site: Site) -> None:
     """In Berlin, any period of 366 days includes a change to daylight-saving time and a change back."""
-    await put(site, "/v1/schedules/nightly", NIGHTLY)
+    await site.put("/v1/schedules/nightly", NIGHTLY)
     _, data = await site.get("/v1/schedules/nightly?n=366")
     assert len({item["at"] for item in data["occurrences"]}) == 366
     moved = [item for item in data["occurrences"] if item["note"] and "skips" in item["note"]]
@@ -54,7 +49,7 @@ async def test_upcoming_runs_are_marked_when_affected_by_a_daylight_saving_chang
 
 
 async def test_schedule_can_be_paused_resumed_triggered_and_deleted(site: Site) -> None:
-    await put(site, "/v1/schedules/nightly", {**NIGHTLY, "overlap": "skip"})
+    await site.put("/v1/schedules/nightly", {**NIGHTLY, "overlap": "skip"})
     status, data = await site.post("/v1/schedules/nightly/pause", {})
     assert (status, data["paused"], data["next"]) == (200, True, None)
     status, data = await site.post("/v1/schedules/nightly/resume", {})
@@ -106,7 +101,7 @@ async def test_schedule_can_be_paused_resumed_triggered_and_deleted(site: Site) 
 async def test_invalid_schedule_is_rejected_without_writing_to_raft_log(
     site: Site, change: dict[str, Any], field: str
 ) -> None:
-    status, problem = await put(site, "/v1/schedules/nightly", {**NIGHTLY, **change})
+    status, problem = await site.put("/v1/schedules/nightly", {**NIGHTLY, **change})
     assert (status, problem["field"]) == (400, field), problem
     assert not site.peer.called
 
@@ -150,10 +145,10 @@ async def test_schedule_that_refers_to_unknown_task_config_is_rejected(site: Sit
     The values are looked up each time the schedule creates a task.
     """
     named = {**NIGHTLY, "task": {"handler": "shop.charge", "args": {"all": True}, "config": "slow", "timeout": 90}}
-    status, data = await put(site, "/v1/schedules/nightly", named)
+    status, data = await site.put("/v1/schedules/nightly", named)
     assert (status, data["field"]) == (400, "task.config")
-    assert (await put(site, "/v1/configs/slow", {"retries": 2, "timeout": 600}))[0] == 200
-    assert (await put(site, "/v1/schedules/nightly", named))[0] == 201
+    assert (await site.put("/v1/configs/slow", {"retries": 2, "timeout": 600}))[0] == 200
+    assert (await site.put("/v1/schedules/nightly", named))[0] == 201
     schedule = site.peer.machine.schedules.get("default", "nightly")
     assert schedule is not None
     assert (schedule.spec.config, schedule.spec.overrides, schedule.spec.task.retry) == ("slow", ("timeout",), None)

@@ -4,19 +4,16 @@ from typing import Any
 
 import pytest
 
-from quorate.consensus.protocol.commands import CloseSession, OpenSession, PeerDescriptor, UpdateSession
+from quorate.consensus.protocol.commands import CloseSession, UpdateSession
 from quorate.node.http import HttpSettings
 from quorate.scheduling.model.options import Constraint, TaskOptions
 from quorate.scheduling.placement.score import PeerLoad
 from quorate.scheduling.placement.strategies import PlacementPolicy
 from tests.node.http.conftest import OpenSite, Site
-from tests.node.http.fake_peer import HANDLERS, ME, SESSION_MS
+from tests.node.http.fake_peer import ME
+from tests.node.http.tasks.test_explain import open_session
 
 TASK = {"handler": "shop.charge"}
-
-
-def open_session(site: Site, peer: str = ME, **info: Any) -> None:
-    site.peer._apply(OpenSession(peer, 1, SESSION_MS, PeerDescriptor("", 4, HANDLERS, **info)))
 
 
 async def test_placement_options_are_stored_and_returned(site: Site) -> None:

@@ -14,7 +14,7 @@ from quorate.scheduling.model.lifecycle import EVENT_DESCRIPTIONS
 from quorate.scheduling.model.task import State, Task, TaskId
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import FakePeer
-from tests.polling import eventually_async
+from tests.polling import wait_until
 
 
 async def test_reads_are_linearizable_by_default(site: Site) -> None:
@@ -94,7 +94,7 @@ async def test_head_returns_200_for_existing_task(site: Site) -> None:
 async def test_wait_returns_when_task_ends(site: Site) -> None:
     task = site.peer.put()
     pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=5"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
+    await wait_until(lambda: site.peer.reactor.waiters.waiting, 2.0)
     site.peer.succeed(task, b"42")
     status, data = await pending
     assert (status, data["state"], data["result"]) == (200, "succeeded", 42)
@@ -114,9 +114,9 @@ async def test_wait_is_limited_by_request_timeout(site: Site) -> None:
 async def test_client_disconnect_removes_waiter(site: Site) -> None:
     task = site.peer.put()
     pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
+    await wait_until(lambda: site.peer.reactor.waiters.waiting, 2.0)
     pending.cancel()
-    await eventually_async(lambda: _is(not site.peer.reactor.waiters.waiting), 2.0)
+    await wait_until(lambda: not site.peer.reactor.waiters.waiting, 2.0)
     assert site.server._service.waiters.waiting == 0
 
 
@@ -124,7 +124,7 @@ async def test_waiter_limit_returns_429(open_site: OpenSite) -> None:
     site = await open_site(HttpSettings(limits=HttpLimits(waiters=1)))
     task = site.peer.put()
     pending = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
+    await wait_until(lambda: site.peer.reactor.waiters.waiting, 2.0)
     status, data = await site.get(f"/v1/tasks/{task}?wait=60")
     assert (status, data["outcome"]) == (429, "refused")
     site.peer.succeed(task)
@@ -143,25 +143,6 @@ async def test_timeline_is_ordered_oldest_first(site: Site) -> None:
     assert [event["description"] for event in data["events"]] == [
         EVENT_DESCRIPTIONS[event["kind"]] for event in data["events"]
     ]
-
-
-async def test_why_endpoint_explains_waiting_tasks(site: Site) -> None:
-    first = site.peer.put()
-    second = site.peer.put(after=(first,))
-    held = site.peer.put(held=True)
-    later = site.peer.put(not_before_ms=2_000_000_000_000)
-    lost = site.peer.put(handler="shop.gone")
-    _, data = await site.get(f"/v1/tasks/{second}/why")
-    assert (data["state"], [(need["id"], need["state"]) for need in data["waits_for"]]) == (
-        "blocked",
-        [(first, "ready")],
-    )
-    assert f"quorate task ready {held}" in (await site.get(f"/v1/tasks/{held}/why"))[1]["explanation"]
-    assert (await site.get(f"/v1/tasks/{later}/why"))[1]["until"] == "2033-05-18T03:33:20.000Z"
-    _, data = await site.get(f"/v1/tasks/{lost}/why")
-    assert (data["reason"], "shop.gone" in data["explanation"]) == ("no_suitable_peer", True)
-    site.peer.start(first)
-    assert "has been running on peer a" in (await site.get(f"/v1/tasks/{first}/why"))[1]["explanation"]
 
 
 async def test_task_list_paginates_consistently_across_unfinished_and_finished_tasks(site: Site) -> None:
@@ -359,7 +340,3 @@ async def test_metrics_report_http_requests_and_cluster_state(site: Site) -> Non
     assert 'quorate_tasks{queue="default",state="ready"} 1.0' in text
     async with site.http.get("/metrics", headers={"Accept": "application/openmetrics-text; version=1.0.0"}) as response:
         assert (await response.text()).endswith("# EOF\n")
-
-
-async def _is(condition: bool) -> bool:
-    return condition

@@ -19,37 +19,32 @@ FULL = {
 }
 
 
-async def put(site: Site, path: str, body: object) -> tuple[int, Any]:
-    async with site.http.put(path, json=body) as response:
-        return response.status, await response.json(content_type=None)
-
-
 async def delete(site: Site, path: str) -> int:
     async with site.http.delete(path) as response:
         return response.status
 
 
 async def test_namespace_put_replaces_all_settings(site: Site) -> None:
-    status, data = await put(site, "/v1/namespaces/shop", FULL)
+    status, data = await site.put("/v1/namespaces/shop", FULL)
     assert status == 200
     assert data["queues"] == {"vip": 10}
     assert (data["weight"], data["live"], data["running"], data["rate"], data["burst"]) == (3, 10, 2, 5, 7)
     assert data["retry"]["max"] == 2
     assert (await site.get("/v1/namespaces/shop"))[1] == data
-    status, data = await put(site, "/v1/namespaces/shop", {"closed": True})
+    status, data = await site.put("/v1/namespaces/shop", {"closed": True})
     assert (data["weight"], data["live"], data["rate"], data["retry"], data["closed"]) == (1, None, None, None, True)
 
 
 async def test_namespace_delete_resets_settings_and_keeps_tasks(site: Site) -> None:
     plain = (await site.get("/v1/namespaces/shop"))[1]
-    await put(site, "/v1/namespaces/shop", FULL)
+    await site.put("/v1/namespaces/shop", FULL)
     for _ in range(2):
         assert await delete(site, "/v1/namespaces/shop") == 204
         assert (await site.get("/v1/namespaces/shop"))[1] == plain
         assert (await site.get("/v1/namespaces"))[1]["namespaces"] == []
-    await put(site, "/v1/namespaces/shop", FULL)
+    await site.put("/v1/namespaces/shop", FULL)
     await site.post("/v1/tasks", {"handler": "builtin.noop", "namespace": "shop"})
-    assert (await put(site, "/v1/namespaces/shop", {}))[0] == 200
+    assert (await site.put("/v1/namespaces/shop", {}))[0] == 200
     (shop,) = (await site.get("/v1/namespaces"))[1]["namespaces"]
     assert shop == {**plain, "live_now": 1}
     assert await delete(site, "/v1/namespaces/-x") == 400
@@ -66,7 +61,7 @@ async def test_unconfigured_namespace_is_listed_while_it_has_tasks(site: Site) -
 
 async def test_namespace_list_is_paginated(site: Site) -> None:
     for name in "cab":
-        await put(site, f"/v1/namespaces/{name}", {"weight": 2})
+        await site.put(f"/v1/namespaces/{name}", {"weight": 2})
     _, first = await site.get("/v1/namespaces?limit=2")
     _, second = await site.get(f"/v1/namespaces?limit=2&cursor={first['cursor']}")
     assert [item["name"] for item in first["namespaces"] + second["namespaces"]] == ["a", "b", "c"]
@@ -90,14 +85,14 @@ async def test_namespace_list_is_paginated(site: Site) -> None:
     ],
 )
 async def test_invalid_namespace_settings_are_rejected(site: Site, body: dict[str, Any], field: str) -> None:
-    status, data = await put(site, "/v1/namespaces/shop", body)
+    status, data = await site.put("/v1/namespaces/shop", body)
     assert status == 400
     assert field in data["field"] + data["detail"]
     assert not [command for command in site.peer.called if isinstance(command, SetNamespace)]
 
 
 async def test_invalid_namespace_name_is_rejected(site: Site) -> None:
-    status, data = await put(site, "/v1/namespaces/-x", {})
+    status, data = await site.put("/v1/namespaces/-x", {})
     assert (status, data["field"]) == (400, "name")
 
 
@@ -112,7 +107,7 @@ async def test_invalid_namespace_name_is_rejected(site: Site) -> None:
 async def test_whole_batch_is_rejected_if_it_exceeds_a_namespace_limit(
     site: Site, settings: dict[str, Any], status: int, kind: str
 ) -> None:
-    await put(site, "/v1/namespaces/shop", settings)
+    await site.put("/v1/namespaces/shop", settings)
     task = {"handler": "builtin.noop", "namespace": "shop"}
     actual_status, data = await site.post("/v1/tasks", {"tasks": [task] * 3})
     assert (actual_status, data["type"].split(":")[-1], data["outcome"]) == (status, kind, "refused")
@@ -120,7 +115,7 @@ async def test_whole_batch_is_rejected_if_it_exceeds_a_namespace_limit(
 
 
 async def test_full_namespace_accepts_tasks_again_after_one_ends(site: Site) -> None:
-    await put(site, "/v1/namespaces/shop", {"live": 1})
+    await site.put("/v1/namespaces/shop", {"live": 1})
     task = {"handler": "builtin.noop", "namespace": "shop", "held": True}
     status, first = await site.post("/v1/tasks", task)
     assert status == 201
@@ -131,7 +126,7 @@ async def test_full_namespace_accepts_tasks_again_after_one_ends(site: Site) -> 
 
 
 async def test_rate_limited_submission_has_retry_after_header(site: Site) -> None:
-    await put(site, "/v1/namespaces/shop", {"rate": 1})
+    await site.put("/v1/namespaces/shop", {"rate": 1})
     task = {"handler": "builtin.noop", "namespace": "shop"}
     assert (await site.post("/v1/tasks", task))[0] == 201
     async with site.http.post("/v1/tasks", json=task) as response:

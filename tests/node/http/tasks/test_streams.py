@@ -20,7 +20,7 @@ from quorate.scheduling.model.configs import TaskConfig
 from quorate.scheduling.model.task import Retry
 from tests.node.http.conftest import OpenSite, Site
 from tests.node.http.fake_peer import FakePeer
-from tests.polling import eventually_async
+from tests.polling import eventually_async, wait_until
 
 NDJSON = {"Content-Type": "application/x-ndjson"}
 
@@ -208,7 +208,7 @@ async def test_wait_handles_thousands_of_tasks_on_one_connection(site: Site) -> 
             return [json.loads(line) async for line in response.content]
 
     pending = asyncio.create_task(wait_for_all())
-    await eventually_async(lambda: _is(site.peer.reactor.waiters.waiting == 2_000), 5.0)
+    await wait_until(lambda: site.peer.reactor.waiters.waiting == 2_000, 5.0)
     for task in tasks:
         site.peer.succeed(task)
     data = await pending
@@ -244,7 +244,7 @@ async def test_event_stream_is_ordered_and_resumable(site: Site) -> None:
         events = await _events(response, 3)
     assert [json.loads(event["data"])["kind"] for event in events] == ["submitted", "running", "succeeded"]
     assert {event["event"] for event in events} == {"task"}
-    await eventually_async(lambda: _is(site.server._service.event_streams == 0), 2.0)
+    await wait_until(lambda: site.server._service.event_streams == 0, 2.0)
     async with site.http.get("/v1/events", headers={"Last-Event-ID": events[0]["id"]}) as response:
         assert await _events(response, 2) == events[1:]
 
@@ -318,7 +318,7 @@ async def test_stalled_event_subscriber_is_disconnected(open_site: OpenSite, lim
         loop = asyncio.get_running_loop()
         await loop.sock_connect(reader, ("127.0.0.1", site.port))
         await loop.sock_sendall(reader, b"GET /v1/events HTTP/1.1\r\nHost: localhost\r\n\r\n")
-        await eventually_async(lambda: _is(site.server._service.event_streams == 1), 2.0)
+        await wait_until(lambda: site.server._service.event_streams == 1, 2.0)
 
         async def dropped() -> bool:
             for _ in range(100):
@@ -363,15 +363,11 @@ async def test_event_stream_limit_returns_429(open_site: OpenSite) -> None:
 async def test_server_shutdown_ends_waits_and_streams(site: Site) -> None:
     task = site.peer.put()
     waiting = asyncio.create_task(site.get(f"/v1/tasks/{task}?wait=60"))
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
+    await wait_until(lambda: site.peer.reactor.waiters.waiting, 2.0)
     async with site.http.get("/v1/events") as events:
         await asyncio.wait_for(site.server.stop(5.0), 3.0)
         assert (await waiting)[1]["state"] == "ready"
         assert b"retry" in await events.content.read()
-
-
-async def _is(condition: bool) -> bool:
-    return condition
 
 
 async def test_events_are_available_as_ndjson(site: Site) -> None:

@@ -14,7 +14,7 @@ from quorate.scheduling.model.declaration import ClusterDefaults, Declaration, S
 from quorate.scheduling.model.islands import PartitionRule
 from quorate.scheduling.model.task import Retry, State
 from tests.node.http.conftest import OpenSite, Site
-from tests.polling import eventually_async
+from tests.polling import wait_until
 
 
 @pytest.mark.parametrize("path", ["/v1/tasks", "/v1/kv/missing", "/v1/locks/door", "/v1/events", "/metrics", "/livez"])
@@ -215,7 +215,7 @@ async def test_submit_with_prefer_wait_header_returns_finished_task(site: Site) 
             return data
 
     pending = asyncio.create_task(submit_and_wait())
-    await eventually_async(lambda: _is(bool(site.peer.reactor.waiters.waiting)), 2.0)
+    await wait_until(lambda: site.peer.reactor.waiters.waiting, 2.0)
     site.peer.succeed(next(iter(site.peer.machine.tasks)), b'{"ok":1}')
     data = await pending
     assert (data["state"], data["result"], data["attempt"]) == ("succeeded", {"ok": 1}, 1)
@@ -232,7 +232,7 @@ async def test_submit_with_prefer_wait_header_waits_for_whole_batch(site: Site) 
     pending = asyncio.create_task(
         site.post("/v1/tasks", {"tasks": [{"handler": "shop.ship"}, {"handler": "shop.ship"}]}, Prefer="wait=5")
     )
-    await eventually_async(lambda: _is(site.peer.reactor.waiters.waiting == 2), 2.0)
+    await wait_until(lambda: site.peer.reactor.waiters.waiting == 2, 2.0)
     first, second = list(site.peer.machine.tasks)
     site.peer.succeed(first)
     site.peer.fail(second)
@@ -356,7 +356,3 @@ async def test_task_times_come_from_log_timestamps(site: Site) -> None:
     assert data["ended_at"].startswith("2026-05-28T")
     assert data["ended_at"].endswith("Z")
     assert State(data["state"]) is State.SUCCEEDED
-
-
-async def _is(condition: bool) -> bool:
-    return condition
