@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 import pytest
@@ -13,7 +14,6 @@ from quorate.netsim.runner import campaign, failures, loader
 from quorate.netsim.runner.play import RunResult
 from quorate.netsim.scenario.scenario import Fault, Operation, Scenario
 from tests.netsim import fake_play
-from tests.quorate.cli.test_exit_codes import CliResult
 
 BAD = Scenario(
     name="bad one",
@@ -22,6 +22,12 @@ BAD = Scenario(
     operations=(Operation(at=0.5, do="submit", key="k"), Operation(at=0.7, do="read")),
 )
 GOOD = Scenario(name="good one", seed=3, operations=(Operation(at=0.5, do="submit", key="k"),))
+
+
+class CliResult(NamedTuple):
+    code: int
+    out: str
+    error: str
 
 
 class Workspace:

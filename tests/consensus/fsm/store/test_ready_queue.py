@@ -205,7 +205,9 @@ def test_task_with_earliest_own_or_inherited_deadline_runs_first() -> None:
     check_invariants(log.machine)
 
 
-def test_estimated_handler_run_time_is_capped_after_wall_clock_jump(log: LogHarness) -> None:
+def test_estimated_handler_run_time_is_capped_after_wall_clock_jump() -> None:
+    log = LogHarness()
+    log.open()
     log.submit(new(1))
     log.claim(1)
     log.wall_ms += 60 * 366 * 24 * 3600 * 1000

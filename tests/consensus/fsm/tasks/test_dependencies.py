@@ -6,7 +6,9 @@ from tests.consensus.fsm.harness import LogHarness, check_invariants, content, c
 BUDGET = 1_000
 
 
-def test_task_is_blocked_until_all_dependencies_end(log: LogHarness) -> None:
+def test_task_is_blocked_until_all_dependencies_end() -> None:
+    log = LogHarness()
+    log.open()
     log.submit(new(1), new(2), new(3, after=(1, 2)))
     log.run(1)
     assert log.state(3) == "blocked"

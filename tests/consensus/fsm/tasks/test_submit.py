@@ -56,7 +56,9 @@ def test_largest_delay_keeps_the_state_restorable() -> None:
     check_invariants(log.machine)
 
 
-def test_repeated_idempotency_key_returns_original_task_even_after_it_ends(log: LogHarness) -> None:
+def test_repeated_idempotency_key_returns_original_task_even_after_it_ends() -> None:
+    log = LogHarness()
+    log.open()
     log.submit(new(1, key="k", digest=b"x"))
     assert log.submit(new(2, key="k", digest=b"x")) == [id_of(1)]
     log.run(1)
@@ -206,7 +208,9 @@ def test_child_tasks_staged_by_handler_commit_with_its_result(log: LogHarness) -
     check_invariants(log.machine)
 
 
-def test_parent_attempt_fails_and_creates_no_tasks_if_a_child_task_is_rejected(log: LogHarness) -> None:
+def test_parent_attempt_fails_and_creates_no_tasks_if_a_child_task_is_rejected() -> None:
+    log = LogHarness()
+    log.open()
     log.submit(new(1))
     fence = log.claim(1)
     ops = (StageTasks((new(2),)), StageTasks((new(3, after=(9,)),)), SetResult(b"7"))
