@@ -99,7 +99,7 @@ fuzz: venv ## install atheris and run each of FUZZ_TARGETS for FUZZ_S seconds
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint .ci/constraints.txt atheris
 	@for target in $(FUZZ_TARGETS); do $(BIN)/python -m tests.fuzz $$target -max_total_time=$(FUZZ_S) || exit 1; done
 
-mutants: venv ## check that the simulator catches every deliberate bug (ARGS=--help lists the options)
+mutants: venv ## check that the simulator catches every registered mutant (ARGS=--help lists the options)
 	@$(BIN)/python -m tests.mutation $(ARGS)
 
 mutate-raft: .venv/.mutation-installed ## test generated mutants of consensus/raft (ARGS=--help lists the options)

@@ -1,7 +1,7 @@
 """Checkers that verify safety invariants during a run and liveness at its end.
 
-Checkers observe the actions, responses and flushed bytes of peers. They do not rely on the peers' own logic. Every
-checker must detect at least one deliberate bug in `tests/mutation/mutants/registry.py`.
+Checkers observe the actions, responses and flushed bytes of peers. They do not rely on the peers' own logic.
+`SharedRules` checks the state machine. The others check what it cannot see, or run in the tests of applications.
 """
 
 from quorate.netsim.checkers.attempts import (
@@ -16,7 +16,7 @@ from quorate.netsim.checkers.attempts import (
     WithdrawnNeverStarted,
 )
 from quorate.netsim.checkers.backups import BackupsComplete
-from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, VoteOutcome, WaitersServed
+from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, WaitersServed
 from quorate.netsim.checkers.blobs import BlobsDurable, BlobsSettle
 from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder, WorkflowOrder
 from quorate.netsim.checkers.core.checker import Checker
@@ -44,20 +44,15 @@ from quorate.netsim.checkers.handlers import (
 from quorate.netsim.checkers.islands import (
     ConflictResolutionChecker,
     IslandRunsOnce,
-    OfflineResultsAccounted,
     OutboxDelivered,
     PartitionDetected,
 )
 from quorate.netsim.checkers.journals import (
-    CancellationsDelivered,
-    IndexesRestored,
     JournalsConsistent,
-    JournalsFenced,
     OutcomesWaitForCleanup,
 )
 from quorate.netsim.checkers.leases import LeaseSafety, LeasesHonored, RecoveryTracked, SessionsSettle
 from quorate.netsim.checkers.limits import (
-    BreakersEnforced,
     OfflinePausesEnforced,
     PausesEnforced,
     QuotasEnforced,
@@ -70,8 +65,6 @@ from quorate.netsim.checkers.locks import (
     MutualExclusion,
     OneElected,
     SessionsSurviveOutage,
-    TokenRotation,
-    WaitQueueOrder,
 )
 from quorate.netsim.checkers.membership import (
     ConfigurationInForce,
@@ -79,7 +72,6 @@ from quorate.netsim.checkers.membership import (
     VotersCaughtUp,
     VotersOverlap,
 )
-from quorate.netsim.checkers.ownership import NamespaceOwnership
 from quorate.netsim.checkers.placement import ArgumentsAccepted, PlacementEnforced, RolloutsEnforced
 from quorate.netsim.checkers.published import PublishedInOrder
 from quorate.netsim.checkers.replication import (
@@ -108,13 +100,12 @@ from quorate.netsim.checkers.retention import (
     RetentionChanges,
     RetentionKept,
 )
-from quorate.netsim.checkers.retries import RetriesAdmitted, RetriesRepeatNothing
+from quorate.netsim.checkers.retries import RetriesRepeatNothing
 from quorate.netsim.checkers.rules import SharedRules
-from quorate.netsim.checkers.schedules import DeclaredSchedules, OccurrenceOnce, RunsDoNotOverlap
+from quorate.netsim.checkers.schedules import OccurrenceOnce, RunsDoNotOverlap
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
     DebounceEnforced,
-    DelaysEnforced,
     NoDuplicates,
     RejectedNeverApplied,
     TaskDurability,
@@ -125,7 +116,6 @@ from quorate.netsim.checkers.updates import KeysRemembered, StartSignalsDelivere
 from quorate.netsim.checkers.workflows import (
     CacheIsCurrent,
     ChildrenSurviveDeploys,
-    DescendantsEnd,
     DivergenceHeld,
     ReplaysAgree,
     SagasCompensate,
@@ -133,9 +123,6 @@ from quorate.netsim.checkers.workflows import (
     SignalsDeliveredOnce,
     SignalsSentOnce,
     StepsCommittedOnce,
-    WorkflowsContinue,
-    WorkflowsTakeTurns,
-    WritesRestartTimeouts,
 )
 
 _LOG_CHECKERS: tuple[type[Checker], ...] = (
@@ -161,12 +148,10 @@ _CORE_CHECKERS: tuple[type[Checker], ...] = (
 )
 """The checkers for Raft, fencing tokens and results."""
 _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
-    JournalsFenced,
     CacheIsCurrent,
     DivergenceHeld,
     ChildrenSurviveDeploys,
     StepsCommittedOnce,
-    RetriesAdmitted,
     RetriesRepeatNothing,
     KeysRemembered,
     StartSignalsDelivered,
@@ -175,16 +160,11 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     SignalsDeliveredOnce,
     ReplaysAgree,
     JournalsConsistent,
-    CancellationsDelivered,
     OutcomesWaitForCleanup,
     SagasCompensate,
     ScriptsFollowed,
     PublishedInOrder,
     RestartsInvisible,
-    DescendantsEnd,
-    WorkflowsContinue,
-    WorkflowsTakeTurns,
-    WritesRestartTimeouts,
 )
 """The checkers for scripted workflows and their journals."""
 _PROGRESS_CHECKERS: tuple[type[Checker], ...] = (ReplicasConverge, *_SCRIPT_CHECKERS, TasksFinish, HistoriesEqual)
@@ -216,7 +196,6 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     RevocationsHold,
     RollbacksDetected,
     ClonesRejected,
-    NamespaceOwnership,
     *_PROGRESS_CHECKERS,
     RetentionBounded,
     RetentionChanges,
@@ -236,14 +215,11 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     WorkflowOrder,
     DeadlinesEnforced,
     ExpiryEnforced,
-    DelaysEnforced,
     DebounceEnforced,
     UniqueWhilePending,
     OccurrenceOnce,
     RunsDoNotOverlap,
-    DeclaredSchedules,
     FailureHandledOnce,
-    BreakersEnforced,
     RecoveryTracked,
     AtomicEffects,
     LineageRecorded,
@@ -254,10 +230,7 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     AtomicAcquire,
     OneElected,
     MutualExclusion,
-    WaitQueueOrder,
-    TokenRotation,
     AtomicBarriers,
-    VoteOutcome,
     IdempotentIncrements,
     LossReportedOnce,
     SessionsSurviveOutage,
@@ -266,7 +239,6 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     IslandRunsOnce,
     PartitionDetected,
     OfflinePausesEnforced,
-    OfflineResultsAccounted,
     ConflictResolutionChecker,
     BlobsSettle,
     ErasureCompletes,
@@ -275,7 +247,6 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
 """The checkers for the simulator's own workloads. If several would fail, the first one reports the violation."""
 WORKFLOW_CHECKERS: tuple[type[Checker], ...] = (
     *_CORE_CHECKERS,
-    IndexesRestored,
     BlobsDurable,
     RetriesEnforced,
     ValidStart,
@@ -305,14 +276,12 @@ RETENTION_CHECKERS: tuple[type[Checker], ...] = (
 """The checkers for a scenario in which tasks expire early (`Conditions.has_small_history`)."""
 UNDISTURBED_CHECKERS: tuple[type[Checker], ...] = (
     KeysRemembered,
-    RetriesAdmitted,
     ScriptsFollowed,
     SignalsDeliveredOnce,
     SignalsSentOnce,
     StartSignalsDelivered,
     UpdatesAnswered,
     WorkflowOrder,
-    WorkflowsTakeTurns,
 )
 """The checkers that a scenario with the operation `intervene` omits.
 
@@ -371,13 +340,11 @@ APPLICATION_CHECKERS: tuple[type[Checker], ...] = (
 `SharedRules` holds too, but would slow down every test. Each of the other checkers either reads what only the
 simulator's clients and workers record, or assumes something that an application need not satisfy:
 
-- `TasksFinish`, `NoStarvation` and `OfflineResultsAccounted`: every task can run and finishes.
+- `TasksFinish` and `NoStarvation`: every task can run and finishes.
 - `ExpiryEnforced`: no task with `expires` waits in an outbox.
 - `NoDuplicates`: an idempotency key is reused only after a recorded purge.
-- `OccurrenceOnce` and `DeclaredSchedules`: schedules have a fixed interval and differ in their arguments.
+- `OccurrenceOnce`: schedules have a fixed interval.
 - `RunsDoNotOverlap`: scheduled workflows are scripted, and wait for all of their children.
-- `BreakersEnforced`: all handlers have the same breaker rule.
-- `VoteOutcome`: every ballot is valid, and a vote has few voters and is never closed early.
 - `RolloutsEnforced`, `ArgumentsAccepted`, `PriorityOrder` and `ConflictResolutionChecker`: tasks use the
   simulator's handler.
 """

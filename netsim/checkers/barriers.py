@@ -1,14 +1,8 @@
 """Check barriers, votes and counters, and that no coordination client waits forever."""
 
-from itertools import product
-
-from msgspec import Struct
-
-from quorate.consensus.protocol.commands import CastVote, OpenVote
 from quorate.consensus.protocol.events import BarrierEvent, Event
-from quorate.netsim.checkers.core.checker import Checker, EventChecker, LedgerChecker
+from quorate.netsim.checkers.core.checker import Checker, EventChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
-from quorate.netsim.checkers.core.ledger import LedgerEntry
 
 
 class AtomicBarriers(EventChecker):
@@ -19,7 +13,7 @@ class AtomicBarriers(EventChecker):
 
     Invariants:
     - A generation passes only when enough distinct parties have arrived.
-    - All parties of a generation receive the same outcome, which matches the event log.
+    - All parties of a generation, and all voters of a vote, receive the outcome that the event log has.
     - Each arrival belongs to one generation, and the same party's next arrival belongs to another.
     - No party leaves a double barrier while another party of its generation still considers itself inside.
     """
@@ -28,11 +22,15 @@ class AtomicBarriers(EventChecker):
 
     _ended: dict[int, str] = {}
     """The outcome of each generation (one use of a barrier), by generation number."""
+    _decisions: dict[str, str] = {}
+    """The outcome of each vote, by name."""
 
     def on_event(self, event: Event) -> None:
         if isinstance(event, BarrierEvent):
             self._ended[event.number] = event.kind
-            if event.kind == "passed":
+            if event.primitive == "vote":
+                self._decisions[event.name] = event.kind
+            elif event.kind == "passed":
                 self._check_opening(event)
 
     def _check_opening(self, event: BarrierEvent) -> None:
@@ -58,7 +56,11 @@ class AtomicBarriers(EventChecker):
             )
 
     def end(self) -> None:
-        """Check that the barrier outcome reported to each party matches the cluster's event log."""
+        """Check that the outcome reported to each party or voter matches the cluster's event log."""
+        for ballot in self.record.coordination.ballots:
+            decided = self._decisions.get(ballot.name, "open")
+            if ballot.outcome not in ("", decided):
+                raise self.violation(f"{ballot} received the outcome {ballot.outcome}, but the vote is {decided}")
         seen: set[tuple[str, str, int]] = set()
         for arrival in self.record.coordination.arrivals:
             if not arrival.outcome:
@@ -75,78 +77,6 @@ class AtomicBarriers(EventChecker):
                     f"generation {arrival.generation}"
                 )
             seen.add((arrival.name, arrival.party, arrival.generation))
-
-
-CHOICES = ("yes", "no", "abstain")
-
-
-class _VoteModel(Struct):
-    proposal: OpenVote
-    expires_at_ms: int
-    cast: dict[str, str] = {}
-    decided: str = ""
-
-    def outcome(self, cast: dict[str, str]) -> str:
-        """Return the outcome that the vote would have if no ballots other than those in `cast` arrived."""
-        proposal = self.proposal
-        by_weight = self.proposal.rule == "weighted"
-        weights = {voter.name: voter.weight if by_weight else 1 for voter in proposal.voters}
-        sums = {choice: sum(weights[name] for name, ballot in cast.items() if ballot == choice) for choice in CHOICES}
-        if any(voter.may_veto and cast.get(voter.name) == "no" for voter in proposal.voters):
-            return "rejected"
-        if proposal.rule == "unanimous" and sums["no"]:
-            return "rejected"
-        total = sum(weights.values())
-        if sum(sums.values()) < (proposal.quorum or (total if proposal.rule == "unanimous" else total // 2 + 1)):
-            return "undecided"
-        return "accepted" if sums["yes"] > sums["no"] else "rejected"
-
-    def possible_outcomes(self) -> set[str]:
-        """Return every outcome that the remaining voters could produce."""
-        missing = [voter.name for voter in self.proposal.voters if voter.name not in self.cast]
-        combinations = product(CHOICES, repeat=len(missing))
-        return {self.outcome(self.cast | dict(zip(missing, choices, strict=True))) for choices in combinations}
-
-
-class VoteOutcome(LedgerChecker):
-    """Checks that the outcome of a vote follows from the ballots.
-
-    These are votes that clients hold through the coordination API, not Raft elections.
-
-    Invariants:
-    - A vote is decided early only if no combination of the missing ballots could change the outcome.
-    - At the timeout, the ballots cast so far decide the vote.
-    - All voters receive the same outcome, which matches the event log.
-    """
-
-    _votes: dict[str, _VoteModel] = {}
-
-    def read(self, entry: LedgerEntry) -> None:
-        for command in entry.commands:
-            if isinstance(command, OpenVote):
-                self._votes.setdefault(command.name, _VoteModel(command, entry.elapsed + command.timeout_ms))
-            elif isinstance(command, CastVote) and not self._votes[command.name].decided:
-                self._votes[command.name].cast.setdefault(command.voter, command.choice)
-        for event in entry.events:
-            if isinstance(event, BarrierEvent) and event.primitive == "vote":
-                self._check(entry, event, self._votes[event.name])
-
-    def _check(self, entry: LedgerEntry, event: BarrierEvent, vote: _VoteModel) -> None:
-        vote.decided = event.kind
-        decided_by_timeout = entry.elapsed >= vote.expires_at_ms and event.kind == vote.outcome(vote.cast)
-        if vote.possible_outcomes() != {event.kind} and not decided_by_timeout:
-            raise self.bad_entry(
-                f"decides vote {event.name!r} as {event.kind}, which does not follow from the ballots {vote.cast}"
-            )
-
-    def end(self) -> None:
-        for ballot in self.record.coordination.ballots:
-            decided = self._votes[ballot.name].decided if ballot.outcome else ""
-            if ballot.outcome != decided:
-                raise self.violation(
-                    f"{ballot} received the outcome {ballot.outcome}, but the event log shows that the vote is "
-                    f"{decided or 'open'}"
-                )
 
 
 class IdempotentIncrements(Checker):

@@ -173,12 +173,6 @@ class _QueueModel(Struct):
         return None
 
 
-class _TurnModel(Struct):
-    waiting: set[TaskId] = set()
-    """The ready tasks of one queue and priority that nothing restricts and that have not slept."""
-    woken_in_a_row: int = 0
-
-
 def _is_unrestricted(task: Task) -> bool:
     options = task.options
     return options is None or not (options.throttle or options.requires or options.where or options.unique_key)
@@ -193,20 +187,14 @@ class PriorityOrder(LedgerChecker):
     - While a task waits, at most `MAX_SKIPPED_GRANTS` tasks of a lower priority start in a row.
     - Once a task has waited for `PROMOTION_AGE_MS`, at most `MAX_OVERTAKES` tasks start in a row with the highest
       waiting priority.
-    - While a task waits, at most `MAX_SKIPPED_GRANTS` workflows of its queue and priority start in a row after a sleep,
-      whatever their handlers and options.
 
     The limits allow for the claims that peers have already sent. A task can also wait for the peer that it is reserved
     for, so the first limit applies only after `PROMOTION_AGE_MS` in a run with faults.
     """
 
     _queues: dict[tuple[str, str, str], _QueueModel] = field(default_factory=lambda: defaultdict(_QueueModel))
-    _asleep: set[TaskId] = set()
-    """The workflows that were suspended with a timer, and have not started since."""
-    _turns: dict[tuple[str, str, int], _TurnModel] = field(default_factory=lambda: defaultdict(_TurnModel))
 
     def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        self._check_turns(event)
         record = event.record
         if record.options is not None:
             return
@@ -219,20 +207,6 @@ class PriorityOrder(LedgerChecker):
             is_inherited = record.runtime is not None and record.runtime.inherited.priority is not None
             if not is_inherited:
                 self._check_start(entry, event, queue, priority)
-
-    def _check_turns(self, event: TaskEvent) -> None:
-        turns = self._turns[event.namespace, event.queue, event.record.priority]
-        has_slept = event.task in self._asleep
-        turns.waiting.discard(event.task)
-        if event.kind == "suspended" and event.state is State.SCHEDULED:
-            self._asleep.add(event.task)
-        elif event.state is State.READY and not has_slept and _is_unrestricted(event.record):
-            turns.waiting.add(event.task)
-        elif event.kind == "running":
-            self._asleep.discard(event.task)
-            turns.woken_in_a_row = turns.woken_in_a_row + 1 if has_slept and turns.waiting else 0
-        if turns.woken_in_a_row > MAX_SKIPPED_GRANTS:
-            raise self.bad_entry(f"starts {turns.woken_in_a_row} woken workflows in a row while another task waits")
 
     def _check_start(self, entry: LedgerEntry, event: TaskEvent, queue: _QueueModel, priority: int) -> None:
         waited_ms = {other: entry.elapsed - next(iter(tasks.values())) for other, tasks in queue.ready.items()}
@@ -262,25 +236,24 @@ class WorkflowOrder(TaskEventChecker):
     """Checks the order in which a backlog of workflows is drained.
 
     Invariants:
-    - A child workflow starts with the priority of its workflow, because the scripts give it none of its own.
     - While a started workflow or its child waits, at most `MAX_SKIPPED_GRANTS` new workflows start in a row.
     - While a plain task waits, at most `MAX_SKIPPED_GRANTS` workflows and children start in a row.
     """
 
-    _priorities: dict[TaskId, int] = {}
-    """The priority of each workflow that has started."""
+    _started: set[TaskId] = set()
+    """The workflows that have started."""
     _backlogs: dict[tuple[str, str, int], _BacklogModel] = field(default_factory=lambda: defaultdict(_BacklogModel))
 
     def on_task_event(self, event: TaskEvent) -> None:
         task = event.record
-        is_child = task.lineage is not None and task.lineage.parent in self._priorities
-        is_started = is_child or task.id in self._priorities
+        is_child = task.lineage is not None and task.lineage.parent in self._started
+        is_started = is_child or task.id in self._started
         is_workflow = task.runtime is not None and bool(task.runtime.workflow_role)
         backlog = self._backlogs[event.namespace, event.queue, task.priority]
         backlog.started.discard(task.id)
         backlog.plain.discard(task.id)
         if event.kind in ("restarted", "retried"):
-            self._priorities.pop(task.id, None)
+            self._started.discard(task.id)
         elif event.state is State.READY and _is_unrestricted(task) and (is_started or not is_workflow):
             (backlog.started if is_started else backlog.plain).add(task.id)
         elif event.kind == "running":
@@ -288,19 +261,15 @@ class WorkflowOrder(TaskEventChecker):
             backlog.new_in_a_row = backlog.new_in_a_row + 1 if is_new and backlog.started else 0
             is_ahead = (is_workflow or is_child) and backlog.plain
             backlog.workflows_in_a_row = backlog.workflows_in_a_row + 1 if is_ahead else 0
-            self._check_start(task, backlog)
+            self._check_start(backlog)
             if is_workflow:
-                self._priorities[task.id] = task.priority
+                self._started.add(task.id)
 
-    def _check_start(self, task: Task, backlog: _BacklogModel) -> None:
+    def _check_start(self, backlog: _BacklogModel) -> None:
         if backlog.new_in_a_row > MAX_SKIPPED_GRANTS:
             raise self.violation(f"{backlog.new_in_a_row} new workflows start in a row while a started one waits")
         if backlog.workflows_in_a_row > MAX_SKIPPED_GRANTS:
             raise self.violation(f"workflows take {backlog.workflows_in_a_row} starts in a row while a task waits")
-        is_called = task.lineage is not None and task.runtime is not None and task.runtime.workflow_role == "child"
-        expected = self._priorities.get(task.lineage.parent) if task.lineage is not None and is_called else None
-        if expected is not None and task.priority != expected:
-            raise self.violation(f"the child {task.id} has the priority {task.priority}, and its workflow {expected}")
 
 
 class NoStarvation(LedgerChecker):

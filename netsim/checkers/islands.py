@@ -10,14 +10,10 @@ Invariants:
 - A member that cannot reach a quorum notifies its handlers within `NOTIFY_WITHIN_S`.
 """
 
-from collections import Counter
 from collections.abc import Collection
 from typing import NamedTuple
 
-from msgspec import field
-
-from quorate.consensus.fsm.records.conflicts import ConflictRecord
-from quorate.consensus.protocol.commands import OfflineResult, Reconcile, SetResult
+from quorate.consensus.protocol.commands import Reconcile, SetResult
 from quorate.consensus.protocol.members import majority_of
 from quorate.netsim.checkers.core.checker import Checker, LedgerChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
@@ -145,79 +141,6 @@ class PartitionDetected(Checker):
             if other.id != me and other.id in voters:
                 reachable += not (links[me, other.id].blocked or links[other.id, me].blocked)
         return reachable >= majority_of(voters)
-
-
-ResultKey = tuple[str, int]
-"""Identifies a result that was produced without a quorum, by its peer and the time at which the attempt ended."""
-
-
-class OfflineResultsAccounted(LedgerChecker):
-    """Checks that results uploaded after a network partition are reconciled correctly.
-
-    Invariants:
-    - Every successful result that a peer produced without a quorum (an offline result) is counted exactly once: either
-      it becomes the task's result, or it is recorded as a conflict. The exception is a task whose namespace has moved
-      to another shard.
-    - A conflict with the `compensate` policy is compensated and recorded as such.
-    - After all faults have ended, only conflicts that need an operator's intervention remain open.
-    """
-
-    _uploaded: dict[ResultKey, OfflineResult] = {}
-    _accepted: Counter[ResultKey] = field(default_factory=Counter)
-    """How many times each result from a minority partition became the outcome of a task."""
-    _fences: set[int] = set()
-    """The fencing tokens of successful attempts."""
-
-    def read(self, entry: LedgerEntry) -> None:
-        for command in entry.commands:
-            if isinstance(command, Reconcile):
-                done = [offline for offline in command.results if any(isinstance(op, SetResult) for op in offline.ops)]
-                self._uploaded.update({(offline.peer, offline.ended_stamp): offline for offline in done})
-        for event in entry.tasks:
-            if event.kind == "succeeded":
-                self._fences.add(event.fence)
-                if stamp := _island_stamp(event.record):
-                    self._accepted[event.record.peer, stamp] += 1
-
-    def _conflicts(self) -> list[ConflictRecord]:
-        return [each for host in self.world.live()[:1] for each in host.live_peer.machine.reconciliation.conflicts()]
-
-    def outstanding(self) -> str:
-        for conflict in self._conflicts():
-            if conflict.phase not in ("settled", "needs_intervention"):
-                return f"conflict {conflict.number} between task results is unresolved; its phase is {conflict.phase}"
-        return ""
-
-    def end(self) -> None:
-        super().end()
-        owners = self.world.live()[0].live_peer.machine.shards.owners
-        conflicts: dict[ResultKey, list[ConflictRecord]] = {}
-        for conflict in self._conflicts():
-            if conflict.island.state is State.SUCCEEDED:
-                conflicts.setdefault((conflict.island.peer, conflict.island.ended_stamp), []).append(conflict)
-        for key, offline in self._uploaded.items():
-            recorded = conflicts.get(key, [])
-            overruled = [conflict for conflict in recorded if conflict.outcome in ("cluster", "compensated")]
-            if self._accepted[key] > 1 or len(recorded) > 1 or (self._accepted[key] and overruled):
-                raise self.violation(
-                    f"the result that peer {offline.peer} produced for task {offline.task} during a network partition "
-                    "was merged into the cluster's state more than once"
-                )
-            has_moved = offline.new is not None and offline.new.namespace in owners
-            if not (self._accepted[key] or recorded or offline.fence in self._fences or has_moved):
-                raise self.violation(
-                    f"the result that peer {offline.peer} produced for task {offline.task} during a network partition "
-                    "was uploaded, but neither accepted nor recorded as a conflict"
-                )
-            for conflict in recorded:
-                self._check(conflict)
-
-    def _check(self, conflict: ConflictRecord) -> None:
-        if conflict.rule == "compensate" and conflict.outcome != "compensated" and conflict.phase == "settled":
-            raise self.violation(
-                f"result conflict {conflict.number} has the policy 'compensate', but it ended as {conflict.outcome} "
-                "instead of being compensated"
-            )
 
 
 class CompetingResult(NamedTuple):

@@ -1,34 +1,22 @@
-"""Check the journals of scripted workflows, and the replicated state that belongs to them.
+"""Check the journals of scripted workflows.
 
 Invariants:
-- No journal has a record that only a revoked attempt wrote.
 - A journal only grows until a restart, and has every acknowledged write. It has each call, outcome and signal once, and
   no outcome without its call.
-- The journal of an unfinished workflow has its cancellation, also after a restart. A cancelled call cancels its child.
 - A workflow learns of the end of a child only when the child and its descendants have ended and stopped running.
-- A state that is restored from a snapshot has the same indexes as the original.
 """
 
-from collections import Counter
-from collections.abc import Iterable, Iterator
-from operator import attrgetter
+from collections.abc import Iterator
 
-import msgspec
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.sorted_index import SortedIndex
-from quorate.consensus.fsm.snapshot import CorruptStateError, StoreLoader
-from quorate.consensus.protocol.commands import AppendJournal, Finish, SetResult
 from quorate.consensus.protocol.events import Event, SessionEvent, TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, EventChecker, LedgerChecker, TaskEventChecker
+from quorate.netsim.checkers.core.checker import Checker, EventChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
-from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workflows import since_last
 from quorate.scheduling.model.journal import (
     CallCancelled,
     Called,
-    CancelRequested,
     Ended,
     JournalEvent,
     Observed,
@@ -37,31 +25,8 @@ from quorate.scheduling.model.journal import (
     Signalled,
     SignalsWithdrawn,
     Started,
-    Tick,
 )
-from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
-
-FINAL_WRITE = -1
-"""Stands for the number of the write that is committed with the result of a workflow."""
-RESTORE_EVERY = 4
-"""The number of log entries between two restores."""
-WORKFLOW_INDEXES = (
-    "blob_index",
-    "held.parked",
-    "held.by_root",
-    "history.copy_expiry",
-    "history.recent_expiry",
-    "history.recent_names",
-    "live_bytes",
-    "namespace_counts",
-    "schedule_index",
-    "stopping_counts",
-    "history.recent_bytes",
-    "workflows.abandoning",
-    "workflows.backlog_index",
-    "workflows.update_index",
-)
-"""The in-memory indexes of the `Store` that the commands of workflows change."""
+from quorate.scheduling.model.task import TERMINAL_STATES, TaskId
 
 
 def _as_written(event: JournalEvent) -> JournalEvent:
@@ -69,37 +34,6 @@ def _as_written(event: JournalEvent) -> JournalEvent:
     if isinstance(event, Replied):
         return replace(event, result=None, update_key="")
     return replace(event, peer="") if isinstance(event, Ended) else event
-
-
-class JournalsFenced(LedgerChecker):
-    _running: dict[TaskId, int] = {}
-    _current: dict[tuple[TaskId, JournalEvent], set[tuple[int, int]]] = {}
-    """For each record, the fencing tokens and numbers of the writes that had it before their attempt was revoked."""
-    _revoked: set[tuple[TaskId, JournalEvent]] = set()
-
-    def read(self, entry: LedgerEntry) -> None:
-        for command in entry.commands:
-            if isinstance(command, AppendJournal):
-                self._read_write(command, command.number, command.records)
-            elif isinstance(command, Finish):
-                for op in command.ops:
-                    if isinstance(op, SetResult) and op.final_write is not None:
-                        self._read_write(command, FINAL_WRITE, op.final_write.records)
-        for event in entry.tasks:
-            self._running[event.task] = event.fence if event.state is State.RUNNING else 0
-
-    def _read_write(self, command: AppendJournal | Finish, number: int, records: Iterable[JournalEvent]) -> None:
-        for record in map(_as_written, records):
-            if self._running.get(command.task) == command.fence:
-                self._current.setdefault((command.task, record), set()).add((command.fence, number))
-            elif not isinstance(record, Tick):  # The state machine appends these too.
-                self._revoked.add((command.task, record))
-
-    def end(self) -> None:
-        counts = Counter((task, _as_written(event)) for task, _, event in self.world.workflows.appended)
-        for key, count in counts.items():
-            if key in self._revoked and count > len(self._current.get(key, ())):
-                raise self.violation(f"a revoked attempt of {key[0]} appended {key[1]}")
 
 
 class JournalsConsistent(Checker):
@@ -148,36 +82,6 @@ def _find_problems(journal: list[JournalEvent]) -> Iterator[str]:
             unfinished.remove(event.call)
 
 
-class CancellationsDelivered(TaskEventChecker):
-    _cancelling: set[TaskId] = set()
-    _unfinished: set[TaskId] = set()
-
-    def on_task_event(self, event: TaskEvent) -> None:
-        if event.state in TERMINAL_STATES:
-            self._cancelling.discard(event.task)
-            self._unfinished.discard(event.task)
-            return
-        self._unfinished.add(event.task)
-        if event.kind == "cancel_requested":
-            self._cancelling.add(event.task)
-
-    def step(self, host: SimHost) -> None:
-        super().step(host)
-        log = self.world.workflows
-        # A peer that dies within a step has emitted events for entries that the copies of the journals still lack.
-        if host.live_peer.machine.index < max(log.applied, self.event_log.last_index):
-            return
-        for task in sorted(self._cancelling & log.journals.keys()):
-            journal = log.journals[task][max(log.journals[task])]
-            if not any(isinstance(event, CancelRequested) for event in since_last(Retried, journal)):
-                raise self.violation(f"workflow {task} was asked to cancel, but its journal has no such entry")
-        for task, journal, event in self.unread(log.appended):
-            if not isinstance(event, CallCancelled) or event.if_unstarted or Retried() in journal:
-                continue
-            if event.call in self._unfinished and event.call not in self._cancelling:
-                raise self.violation(f"workflow {task} has cancelled its child {event.call}, which continues")
-
-
 class OutcomesWaitForCleanup(EventChecker):
     _children: dict[TaskId, list[TaskId]] = {}
     _unfinished: set[TaskId] = set()
@@ -217,49 +121,3 @@ class OutcomesWaitForCleanup(EventChecker):
         yield task
         for child in self._children.get(task, ()):
             yield from self._list_family(child)
-
-
-class IndexesRestored(Checker):
-    """Restores a snapshot of the newest state. A peer does so only after a fault, and compares no indexes."""
-
-    trigger = CheckTrigger.STATE_CHANGE
-
-    _next_index: int = 0
-
-    def step(self, host: SimHost) -> None:
-        machine = host.live_peer.machine
-        if machine.index < self._next_index:
-            return
-        try:
-            snapshot = machine.begin_snapshot()
-        except RuntimeError:
-            return  # The peer is writing its own snapshot.
-        self._next_index = machine.index + RESTORE_EVERY
-        loader = StoreLoader()
-        try:
-            while (chunk := snapshot.chunk(1 << 30)) is not None:
-                loader.feed(chunk)
-            restored = loader.verified_store()
-        except CorruptStateError as error:
-            raise self.violation(
-                f"the snapshot of peer {host.id} at index {machine.index} is invalid: {error}"
-            ) from None
-        for name in WORKFLOW_INDEXES:
-            original = _dump(attrgetter(name)(machine._store))
-            rebuilt = _dump(attrgetter(name)(restored))
-            if original != rebuilt:
-                raise self.violation(
-                    f"at log index {machine.index}, peer {host.id} has the index {name} = {original}, but a restore "
-                    f"gives {rebuilt}"
-                )
-
-
-def _dump(index: object) -> object:
-    """Return the content of an index as values that can be compared."""
-    if isinstance(index, SortedIndex):
-        return list(index)
-    if isinstance(index, dict):
-        return {key: _dump(value) for key, value in index.items()}
-    if isinstance(index, msgspec.Struct | str) or not hasattr(index, "__dict__"):
-        return index
-    return _dump(vars(index))

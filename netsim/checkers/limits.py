@@ -1,4 +1,4 @@
-"""Check the limits on starting tasks: quotas, throttles, circuit breakers and pauses.
+"""Check the limits on starting tasks: quotas, throttles and pauses.
 
 Invariants:
 - A submission never exceeds the namespace's quota of unfinished tasks, and starting a task never exceeds its quota of
@@ -19,12 +19,11 @@ from msgspec import field
 
 from quorate.consensus.fsm.store.throttles import key_of
 from quorate.consensus.protocol.commands import OpenSession, Pause, Resume, SetNamespace
-from quorate.consensus.protocol.events import BreakerEvent, TaskEvent
+from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
-from quorate.scheduling.model.breaker import DEFAULT_PEER_RULE, BreakerRule
 from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.task import TERMINAL_STATES, State, TaskId
 
@@ -188,12 +187,28 @@ class ThrottlesEnforced(LedgerChecker):
             )
 
 
-class _HandlerChecker(LedgerChecker):
-    """A checker that needs to know when a task runs its failure handler instead of its own handler."""
+def _find_pause(paused: set[tuple[str, str]], namespace: str, queue: str, handler: str, peer: str) -> str:
+    """Describe a paused scope that includes an attempt, or return an empty string."""
+    names = {"cluster": "", "namespace": namespace, "queue": f"{namespace}/{queue}", "handler": handler, "peer": peer}
+    return " ".join(min(paused & names.items(), default=())).strip()
 
+
+class PausesEnforced(LedgerChecker):
+    _paused: set[tuple[str, str]] = set()
     _failure_handlers: dict[TaskId, str] = {}
 
-    def track_handler(self, event: TaskEvent) -> str:
+    def read(self, entry: LedgerEntry) -> None:
+        changes = [command for command in entry.commands if isinstance(command, Pause | Resume)]
+        paused = self._paused - {(change.kind, change.name) for change in changes}
+        for event in entry.tasks:
+            handler = self._track_handler(event)
+            is_checked = paused and event.kind == "running"
+            if is_checked and (scope := _find_pause(paused, event.namespace, event.queue, handler, event.peer)):
+                raise self.bad_entry(f"assigns task {event.task} to peer {event.peer} while {scope} is paused")
+        for change in changes:
+            (self._paused.add if isinstance(change, Pause) else self._paused.discard)((change.kind, change.name))
+
+    def _track_handler(self, event: TaskEvent) -> str:
         """Return the handler that the task runs after this event. It must be called for every task event."""
         options = event.record.options
         if event.kind == "failing" and options is not None and options.on_failure is not None:
@@ -201,91 +216,6 @@ class _HandlerChecker(LedgerChecker):
         elif event.kind == "retried":
             self._failure_handlers.pop(event.task, None)
         return self._failure_handlers.get(event.task, event.handler)
-
-
-BreakerKey = tuple[str, str]
-
-
-class BreakersEnforced(_HandlerChecker):
-    """Checks that no task is assigned to a peer while a circuit breaker blocks it.
-
-    Invariants:
-    - While the breaker of a handler or peer is open, no task is started for that handler or on that peer.
-    - An open breaker becomes half-open on time.
-    - While a breaker is half-open, the number of concurrent trial attempts (probes) stays within its limit.
-    """
-
-    _open: dict[BreakerKey, int] = {}
-    """Maps each open circuit breaker to the time (ms on the cluster's clock) when it must become half-open."""
-    _probing: dict[BreakerKey, set[TaskId]] = {}
-    """The running probe attempts of each half-open breaker."""
-
-    def read(self, entry: LedgerEntry) -> None:
-        for event in entry.events:
-            if isinstance(event, BreakerEvent):
-                self._on_breaker_event(entry, event)
-            elif isinstance(event, TaskEvent):
-                self._on_task_event(event)
-        for name, due in self._open.items():
-            if due <= entry.elapsed:
-                raise self.violation(
-                    f"the circuit breaker of {' '.join(name)} is still open after log entry {entry.at}; it should have "
-                    f"been half-open at {due} ms"
-                )
-
-    def _on_breaker_event(self, entry: LedgerEntry, event: BreakerEvent) -> None:
-        name = (event.breaker, event.name)
-        self._open.pop(name, None)
-        self._probing.pop(name, None)
-        if event.kind == "opened":
-            self._open[name] = entry.elapsed + self._rule_of(name).open_ms
-        elif event.kind == "half_open":
-            self._probing[name] = set()
-
-    def _rule_of(self, name: BreakerKey) -> BreakerRule:
-        return (self.world.conditions.breaker if name[0] == "handler" else None) or DEFAULT_PEER_RULE
-
-    def _on_task_event(self, event: TaskEvent) -> None:
-        handler = self.track_handler(event)
-        if event.state is not State.RUNNING:
-            for probing in self._probing.values():
-                probing.discard(event.task)
-        if event.kind != "running" or not (self._open or self._probing):
-            return
-        for name in (("handler", handler), ("peer", event.peer)):
-            if name in self._open:
-                raise self.bad_entry(
-                    f"starts task {event.task} although the circuit breaker of {' '.join(name)} is open"
-                )
-            probes = self._probing.get(name)
-            if probes is not None:
-                probes.add(event.task)
-                if len(probes) > self._rule_of(name).probes:
-                    raise self.bad_entry(
-                        f"starts task {event.task}, so {len(probes)} trial attempts are running, which is more than "
-                        f"the half-open circuit breaker of {' '.join(name)} allows"
-                    )
-
-
-def _find_pause(paused: set[tuple[str, str]], namespace: str, queue: str, handler: str, peer: str) -> str:
-    """Describe a paused scope that includes an attempt, or return an empty string."""
-    names = {"cluster": "", "namespace": namespace, "queue": f"{namespace}/{queue}", "handler": handler, "peer": peer}
-    return " ".join(min(paused & names.items(), default=())).strip()
-
-
-class PausesEnforced(_HandlerChecker):
-    _paused: set[tuple[str, str]] = set()
-
-    def read(self, entry: LedgerEntry) -> None:
-        changes = [command for command in entry.commands if isinstance(command, Pause | Resume)]
-        paused = self._paused - {(change.kind, change.name) for change in changes}
-        for event in entry.tasks:
-            handler = self.track_handler(event)
-            is_checked = paused and event.kind == "running"
-            if is_checked and (scope := _find_pause(paused, event.namespace, event.queue, handler, event.peer)):
-                raise self.bad_entry(f"assigns task {event.task} to peer {event.peer} while {scope} is paused")
-        for change in changes:
-            (self._paused.add if isinstance(change, Pause) else self._paused.discard)((change.kind, change.name))
 
 
 class OfflinePausesEnforced(LedgerChecker):

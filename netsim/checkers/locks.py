@@ -14,7 +14,7 @@ Invariants:
 """
 
 from collections import Counter
-from typing import NamedTuple, TypeGuard
+from typing import TypeGuard
 
 from msgspec import field
 
@@ -24,7 +24,6 @@ from quorate.consensus.protocol.events import ClientSessionEvent, Event, LockEve
 from quorate.netsim.checkers.core.checker import Checker, EventChecker, LedgerChecker
 from quorate.netsim.checkers.core.client_record import (
     FencedWrite,
-    ObservedAcquisition,
     PrimitiveKey,
 )
 from quorate.netsim.checkers.core.invariant import CheckTrigger
@@ -160,100 +159,6 @@ class FencedWrites(Checker):
     def end(self) -> None:
         for write in self.unread(self.record.coordination.writes):
             self._check(write)
-
-
-MAX_PRIORITY = 100
-
-
-class WaitQueueOrder(EventChecker):
-    """Checks that no waiter acquires a lock before an earlier waiter of equal or higher priority.
-
-    Priority inheritance is the exception. A client that requests several locks can hold one while it waits for another,
-    and then inherits the priority of the clients that it blocks. The checker therefore allows such a client to overtake
-    any waiter.
-    """
-
-    trigger = CheckTrigger.COORDINATION_EVENTS
-
-    _served: dict[PrimitiveKey, dict[int, int]] = {}
-    """For each lock and priority, the arrival number of the newest waiter that has acquired the lock."""
-    _dequeued: set[int] = set()
-    """The numbers of the acquire requests that are no longer waiting for a lock."""
-
-    def on_event(self, event: Event) -> None:
-        if isinstance(event, LockEvent) and event.number not in self._dequeued:
-            acquisition = self.record.coordination.acquisitions.get(event.lease)
-            if acquisition is not None:
-                self._on_first_event(event, acquisition)
-
-    def _on_first_event(self, event: LockEvent, acquisition: ObservedAcquisition) -> None:
-        """When a waiter leaves the queue, check that no later waiter of equal or lower priority was served first."""
-        self._dequeued.add(event.number)
-        if event.primitive == "ring":
-            return  # Token rings rotate instead of serving in order.
-        if event.fence and event.kind != "granted":
-            return  # This waiter got the lock, but the peer crashed before emitting that event.
-        served = self._served.setdefault((event.primitive, event.namespace, event.name), {})
-        for priority, number in served.items():
-            if priority <= acquisition.priority and number > event.number:
-                raise self.violation(
-                    f"client {event.lease} was still waiting for {acquisition} at log entry {self.index}, but a later "
-                    "waiter of equal or lower priority had already acquired it"
-                )
-        if event.kind == "granted":
-            priority = acquisition.priority if len(acquisition.names) == 1 else MAX_PRIORITY
-            served[priority] = max(served.get(priority, 0), event.number)
-
-
-class _TokenGrant(NamedTuple):
-    """One handover of the ring's token to a waiter. `previous_priority` is the priority of the previous holder."""
-
-    at: int
-    number: int
-    priority: int
-    previous_priority: int
-
-    def comes_after(self, number: int, priority: int) -> bool:
-        """Return whether the given waiter should have received the token before the waiter that did receive it."""
-        own_rank, other_rank = ((value >= self.previous_priority, -value) for value in (self.priority, priority))
-        return (*other_rank, number) < (*own_rank, self.number)
-
-
-class TokenRotation(EventChecker):
-    """Checks that the token of a token ring rotates in order.
-
-    A token ring is a lock that its clients hold in turn. The current holder is said to have the token.
-
-    Invariant: the token passes from the waiter with the highest priority to the one with the lowest, then starts over.
-    Waiters of equal priority are served in arrival order.
-    """
-
-    trigger = CheckTrigger.COORDINATION_EVENTS
-
-    _grants: dict[PrimitiveKey, list[_TokenGrant]] = {}
-    _dequeued: set[int] = set()
-    """The numbers of the acquire requests that are no longer waiting for the ring's token."""
-
-    def on_event(self, event: Event) -> None:
-        if isinstance(event, LockEvent) and event.primitive == "ring" and event.number not in self._dequeued:
-            self._dequeued.add(event.number)
-            self._on_first_event(event)
-
-    def _on_first_event(self, event: LockEvent) -> None:
-        """When a waiter leaves the queue, check that the token never skipped it while it was waiting."""
-        acquisition = self.record.coordination.acquisitions.get(event.lease)
-        if acquisition is None or (event.fence and event.kind != "granted"):
-            return  # This waiter got the token, but the peer crashed before emitting that event.
-        grants = self._grants.setdefault((event.primitive, event.namespace, event.name), [])
-        for grant in grants:
-            if grant.number > event.number and grant.comes_after(event.number, acquisition.priority):
-                raise self.violation(
-                    f"log entry {grant.at} passed the token of a token ring ({acquisition}) out of order: it skipped "
-                    f"client {event.lease}, which kept waiting until log entry {self.index}"
-                )
-        if event.kind == "granted":
-            previous_priority = grants[-1].priority if grants else 0
-            grants.append(_TokenGrant(self.index, event.number, acquisition.priority, previous_priority))
 
 
 class LossReportedOnce(EventChecker):

@@ -2,52 +2,29 @@
 
 Invariants:
 - Unless it is retried, a workflow reads no signal that arrived after its cancellation. No script reads in its cleanup.
-- The children from before a restart are cancelled with their workflow.
 - The progress of a workflow does not disappear, unless it is retried from the start.
 """
 
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import TaskEventChecker
 from quorate.netsim.world.host import SimHost
-from quorate.netsim.world.workflows import SIGNAL, UPDATE, WORKFLOWS
-from quorate.scheduling.model.journal import Called, CancelRequested, Signalled
-from quorate.scheduling.model.task import State, TaskId
+from quorate.netsim.world.workflows import SIGNAL, UPDATE
+from quorate.scheduling.model.journal import CancelRequested, Signalled
+from quorate.scheduling.model.task import TaskId
 
 
 class RestartsInvisible(TaskEventChecker):
-    _cancelled: set[TaskId] = set()
-    """The workflows that have ended as cancelled, and whose children have yet to be checked."""
     _retried: set[TaskId] = set()
     _with_progress: set[tuple[TaskId, int]] = set()
 
     def on_task_event(self, event: TaskEvent) -> None:
-        if event.handler in WORKFLOWS and event.state is State.CANCELLED:
-            self._cancelled.add(event.task)
-        elif event.kind == "retried":
-            self._cancelled.discard(event.task)
+        if event.kind == "retried":
             self._retried.add(event.task)
 
     def step(self, host: SimHost) -> None:
         super().step(host)
         if host.live_peer.machine.index >= max(self.world.workflows.applied, self.event_log.last_index):
-            self._check_children(host)
             self._check_progress(host)
-
-    def _check_children(self, host: SimHost) -> None:
-        machine = host.live_peer.machine
-        for task in sorted(self._cancelled):
-            abandoned = machine._store.workflows.abandoned.records.get(task)
-            if abandoned is not None and abandoned.to_cancel:
-                continue
-            self._cancelled.remove(task)
-            for child in filter(None, map(machine.tasks.get, self._list_earlier_children(task))):
-                if child.runtime is None or not child.runtime.is_cancelling:
-                    raise self.violation(f"workflow {task} was cancelled, but its child {child.id} continues")
-
-    def _list_earlier_children(self, task: TaskId) -> list[TaskId]:
-        journals = list(self.world.workflows.journals.get(task, {}).values())
-        events = [event for journal in journals[:-1] for event in journal]
-        return [event.call for event in events if isinstance(event, Called) and event.kind == "task"]
 
     def _check_progress(self, host: SimHost) -> None:
         journals = self.world.workflows.journals

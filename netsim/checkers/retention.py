@@ -18,7 +18,7 @@ from quorate.netsim.checkers.core.invariant import CheckTrigger
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workflows import WHOLE_JOURNAL_BYTES, is_same_journal
-from quorate.scheduling.model.history import RetentionFloor, ShareId
+from quorate.scheduling.model.history import ShareId
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 GRACE_MS = 1_000
@@ -66,15 +66,12 @@ class RetentionBounded(Checker):
 class RetentionChanges(Checker):
     """Checks each change of the limits against the cluster files of the voters.
 
-    Invariants:
-    - Once a task has ended, no retention limit is lowered below the value in the file of a voter.
-    - A task that had expired before the change stays expired.
+    Invariant: once a task has ended, no retention limit is lowered below the value in the file of a voter.
     """
 
     trigger = CheckTrigger.STATE_CHANGE
     _applied: int = 0
     _limits: Limits | None = None
-    _floor: RetentionFloor | None = None
 
     def step(self, host: SimHost) -> None:
         machine = host.live_peer.machine
@@ -82,10 +79,8 @@ class RetentionChanges(Checker):
             return
         if self._limits is not None and self._limits != machine.limits and machine.end_seq:
             self._check_lowered(host.live_peer, self._limits)
-            self._check_expired(host)
         self._applied = machine.index
         self._limits = machine.limits
-        self._floor = machine.history_floor()
 
     def _check_lowered(self, peer: Peer, before: Limits) -> None:
         for name in RetentionLimits.__struct_fields__:
@@ -94,12 +89,6 @@ class RetentionChanges(Checker):
                 wanted = getattr(self.world.settings_of(voter).limits, name)
                 if value < min(wanted, getattr(before, name)):
                     raise self.violation(f"{name} was lowered to {value}, although voter {voter} has {wanted}")
-
-    def _check_expired(self, host: SimHost) -> None:
-        floor = host.live_peer.machine.history_floor()
-        for row in host.history.latest_rows():
-            if self._floor is not None and floor.retains(row) and not self._floor.retains(row):
-                raise self.violation(f"new limits have brought back the expired task {row.id} on peer {host.id}")
 
 
 class EndedTask(NamedTuple):

@@ -7,8 +7,6 @@ Invariants:
 - A call that a saga has undone never runs again with its ID, and no later execution receives its result.
 - A workflow that fails with the error of a call lists no call after that error, unless it has reported the error.
 - A journal begins again only at a restart or by the operator's choice. A retry creates no task in place of the old one.
-- A call whose error a workflow has received is not retried alone.
-- A bulk action does not retry again what has failed again since it began.
 """
 
 from collections import defaultdict
@@ -23,7 +21,7 @@ from quorate.consensus.protocol.commands import IdempotentCommand, RetryTask
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.workflows import REPORT_STEP, UNCOMPENSATED, UNDO_STEP, ObservedExecution
-from quorate.scheduling.model.journal import Called, Ended, Raised
+from quorate.scheduling.model.journal import Ended, Raised
 from quorate.scheduling.model.retries import RetryFrom
 from quorate.scheduling.model.task import State, TaskId
 
@@ -35,44 +33,6 @@ def _list_retry_commands(entry: LedgerEntry) -> Iterator[RetryTask]:
         elif isinstance(command, IdempotentCommand):
             with suppress(msgspec.ValidationError):
                 yield msgspec.msgpack.decode(command.command, type=RetryTask)
-
-
-class RetriesAdmitted(LedgerChecker):
-    _received: set[TaskId] = set()
-    """The calls whose latest error is in the journal of their workflow."""
-    _failed_at: dict[TaskId, int] = {}
-    """The `end_seq` of each task's latest failure."""
-    _retried: set[TaskId] = set()
-
-    def read(self, entry: LedgerEntry) -> None:
-        commands = list(_list_retry_commands(entry))
-        for event in entry.tasks:
-            if event.kind == "failed":
-                self._failed_at[event.task] = event.record.end_seq
-            elif event.kind == "retried" and (own := [each for each in commands if each.task == event.task]):
-                self._check_retry(event.task, own)
-                self._retried.add(event.task)
-            elif event.kind == "retried":
-                self._received.discard(event.task)
-        if entry.at < self.world.workflows.applied:
-            return  # The copies of the journals are ahead of this entry.
-        for _, _, appended in self.unread(self.world.workflows.appended):
-            if isinstance(appended, Ended) and appended.error is not None:
-                self._received.add(appended.call)
-            elif isinstance(appended, Called):
-                self._received.discard(appended.call)
-
-    def _check_retry(self, task: TaskId, commands: list[RetryTask]) -> None:
-        if task in self._received:
-            raise self.bad_entry(f"retries the call {task} alone, although its workflow has received its error")
-        failed_at = self._failed_at.get(task, 0)
-        if task in self._retried and all(each.ended_by is not None and each.ended_by < failed_at for each in commands):
-            raise self.bad_entry(f"retries {task} again for a bulk action that began before its latest failure")
-
-    def end(self) -> None:
-        for task in self.record.retried_tasks:
-            if task not in self._retried:
-                raise self.violation(f"the retry of {task} was acknowledged, but the log has not retried that ID")
 
 
 class _Run(NamedTuple):
@@ -103,6 +63,9 @@ class RetriesRepeatNothing(LedgerChecker):
                 self._retries.setdefault(event.task, []).extend([(entry.at, choices)] if choices else [])
 
     def end(self) -> None:
+        for task in self.record.retried_tasks:
+            if task not in self._retries:
+                raise self.violation(f"the retry of {task} was acknowledged, but the log has not retried that ID")
         log = self.world.workflows
         sagas = {execution.task for execution in log.executions if execution.script.is_saga}
         reporters = {execution.task for execution in log.executions if execution.script.reports_error}

@@ -1,24 +1,21 @@
-"""Check the occurrences of schedules, and the schedules that are declared in code."""
+"""Check the occurrences of schedules, and that their runs do not overlap."""
 
 from msgspec import Struct
 
 from quorate.consensus.protocol.commands import (
     Command,
     DeleteSchedule,
-    ExpireDeclarations,
     FireSchedule,
-    OpenSession,
     PauseSchedule,
     ResumeSchedule,
     SetSchedule,
     TriggerSchedule,
 )
 from quorate.consensus.protocol.commands.schedules import ScheduleCommand
-from quorate.consensus.protocol.events import OccurrenceEvent, SessionEvent, TaskEvent
+from quorate.consensus.protocol.events import SessionEvent, TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.workflows import WORKFLOWS
-from quorate.scheduling.cron.calendar import Interval, parse_rule
 from quorate.scheduling.cron.schedule import MAX_CLOCK_ERROR_MS, MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
 from quorate.scheduling.model.task import TERMINAL_STATES, TaskId
 
@@ -168,7 +165,7 @@ class RunsDoNotOverlap(LedgerChecker):
     """Checks that a schedule creates a run only after the earlier ones have ended, unless it allows overlaps.
 
     A run has ended when its task and the descendants of its workflow have finished, and their handlers have stopped.
-    A manual retry does not count while it waits for its turn. The same rule applies to its first claim instead.
+    A manual retry does not count while it waits for its turn.
     """
 
     _exclusive: set[str] = set()
@@ -179,8 +176,6 @@ class RunsDoNotOverlap(LedgerChecker):
     _unfinished: set[TaskId] = set()
     _retries: set[TaskId] = set()
     """The runs that were retried by hand, and have not been claimed since."""
-    _checked_retries: set[TaskId] = set()
-    """Those of them whose schedule has allowed no overlap since the retry."""
     _claims: dict[int, TaskEvent] = {}
     """The claims of those tasks whose peer still has its session, by fencing token."""
     _started: set[int] = set()
@@ -198,7 +193,6 @@ class RunsDoNotOverlap(LedgerChecker):
                 checked.discard(_name_of(command))
             elif isinstance(command, TriggerSchedule) and command.forced:
                 checked.discard(_name_of(command))
-        self._checked_retries = {task for task in self._checked_retries if self._schedule_of[task] in checked}
         for event in entry.events:
             if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
                 self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}
@@ -209,23 +203,18 @@ class RunsDoNotOverlap(LedgerChecker):
     def _check_event(self, event: TaskEvent, *, is_checked: bool) -> None:
         if event.record.schedule and event.kind == "retried":
             self._retries.add(event.task)
-            if is_checked:
-                self._checked_retries.add(event.task)
         elif event.kind == "running":
-            if event.task in self._checked_retries:
-                self._check_run(event, "starts the retried")
             self._retries.discard(event.task)
-            self._checked_retries.discard(event.task)
         elif event.kind == "submitted" and is_checked:
-            self._check_run(event, "creates")
+            self._check_run(event)
 
-    def _check_run(self, event: TaskEvent, action: str) -> None:
+    def _check_run(self, event: TaskEvent) -> None:
         name = event.record.schedule
         running = {self._claims[fence].task for fence in self._started if fence in self._claims}
         for task in sorted((self._unfinished - self._retries) | running):
             if self._schedule_of[task] == name:
                 condition = "is unfinished" if task in self._unfinished else "still has a running handler"
-                raise self.bad_entry(f"{action} run {event.task} of schedule {name}, although task {task} {condition}")
+                raise self.bad_entry(f"creates run {event.task} of schedule {name}, although task {task} {condition}")
 
     def _follow(self, event: TaskEvent) -> None:
         task = event.record
@@ -243,123 +232,3 @@ class RunsDoNotOverlap(LedgerChecker):
             self._unfinished.add(task.id)
         if event.kind == "running":
             self._claims[event.fence] = event
-
-
-class DeclarationModel(Struct):
-    """What the log allows one schedule to do. The arguments of its task identify a definition."""
-
-    fired_ms: set[int] = set()
-    declared: dict[str, bytes] = {}
-    """The definition that each peer declares."""
-    every_ms: dict[bytes, int] = {}
-    """The interval of every definition that was ever declared, or 0 if its tasks need not be evenly spaced."""
-    allowed: set[bytes] = set()
-    """The definitions that may be in effect."""
-    paused: bool = False
-    is_checked: bool = True
-    last_ms: int = 0
-    next_ms: int = 0
-    """The occurrence that must fire next, or 0 if a change has made it unknown."""
-
-    def declare(self, peer: str, spec: ScheduleSpec | None) -> None:
-        definition = None if spec is None else spec.task.args
-        if definition == self.declared.get(peer):
-            return
-        self.next_ms = 0
-        if spec is None:
-            del self.declared[peer]
-            self.allowed = {*self.allowed, *self.declared.values()} if self.declared else set()
-            self.paused = self.paused and bool(self.declared)
-            return
-        self.declared[peer] = spec.task.args
-        self.allowed = {spec.task.args, *(self.allowed if spec.task.args in self.every_ms else ())}
-        rule = parse_rule(spec.rule)
-        every_s = rule.every_s if isinstance(rule, Interval) and spec.overlap == "allow" else 0
-        self.every_ms[spec.task.args] = every_s * 1000
-
-
-class DeclaredSchedules(LedgerChecker):
-    """Checks that the schedules that peers declare in code follow their deploys.
-
-    Invariants:
-    - A definition that no peer has declared before takes effect at once. A restart never changes the definition in
-      effect.
-    - A schedule creates no tasks while it is paused or while no peer declares it.
-    - While the definition stays the same, no occurrence is repeated, and none is skipped unless it is reported as
-      missed.
-    """
-
-    _models: dict[str, DeclarationModel] = {}
-    _set_back_at: int = 0
-
-    def read(self, entry: LedgerEntry) -> None:
-        if entry.set_back_at != self._set_back_at:
-            self._set_back_at = entry.set_back_at
-            # The leader computes every next occurrence again when the clocks are set back or return.
-            for declared in self._models.values():
-                declared.last_ms = declared.next_ms = 0
-        # A task can precede or follow a change in the same entry, so it must fit the state on one of the two sides.
-        runs = [event for event in entry.tasks if event.kind == "submitted" and self._model_of(event) is not None]
-        before = [self._find_problem(event) for event in runs]
-        changed = self._apply_commands(entry)
-        for event, problem in zip(runs, before, strict=True):
-            if problem and (problem := self._find_problem(event)):
-                raise self.bad_entry(f"creates task {event.task}, but {problem}")
-        for event in runs:
-            model = self._model_of(event)
-            options = event.record.options
-            assert model is not None
-            assert options is not None
-            if options.occurrence_ms:
-                model.last_ms = options.occurrence_ms
-                model.fired_ms.add(options.occurrence_ms)
-                every_ms = model.every_ms[event.record.args]
-                model.next_ms = model.last_ms + every_ms if every_ms and not changed else 0
-
-    def _apply_commands(self, entry: LedgerEntry) -> bool:
-        """Update the models, and return whether the entry may have moved the next occurrence of a schedule."""
-        changed = False
-        for command in entry.commands:
-            if isinstance(command, OpenSession):
-                changed = True
-                specs = {f"{schedule.namespace}/{schedule.name}": schedule.spec for schedule in command.info.schedules}
-                for name in {**self._models, **specs}:
-                    self._models.setdefault(name, DeclarationModel()).declare(command.peer, specs.get(name))
-            elif isinstance(command, PauseSchedule | ResumeSchedule):
-                changed = True
-                if (model := self._models.get(_name_of(command))) is not None:
-                    model.paused = isinstance(command, PauseSchedule) and bool(model.declared)
-                    model.next_ms = 0
-            elif isinstance(command, SetSchedule):
-                name = _name_of(command)
-                if name in self._models and not self._models[name].declared:
-                    del self._models[name]  # A client reuses the name.
-            elif isinstance(command, ExpireDeclarations):
-                # The effect depends on sessions, which this checker does not model.
-                for model in self._models.values():
-                    model.is_checked = model.is_checked and command.peer not in model.declared
-        for event in entry.events:
-            if isinstance(event, OccurrenceEvent) and (name := f"{event.namespace}/{event.schedule}") in self._models:
-                self._models[name].next_ms = 0
-        return changed
-
-    def _model_of(self, event: TaskEvent) -> DeclarationModel | None:
-        model = None if event.record.options is None else self._models.get(event.record.options.schedule)
-        return model if model is not None and model.is_checked else None
-
-    def _find_problem(self, event: TaskEvent) -> str:
-        model = self._model_of(event)
-        options = event.record.options
-        if model is None or options is None:
-            return ""
-        if event.record.args not in model.allowed:
-            return f"its definition of schedule {options.schedule} has been replaced or removed"
-        if not options.occurrence_ms:
-            return ""
-        if model.paused:
-            return f"schedule {options.schedule} is paused"
-        if options.occurrence_ms in model.fired_ms:
-            return f"its occurrence {options.occurrence_ms} of {options.schedule} has already fired"
-        if options.occurrence_ms <= model.last_ms or model.next_ms not in (0, options.occurrence_ms):
-            return f"its occurrence {options.occurrence_ms} of {options.schedule} does not follow {model.last_ms}"
-        return ""

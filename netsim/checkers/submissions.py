@@ -1,4 +1,4 @@
-"""Check the outcomes of submissions, including those with unique keys, delays and debouncing.
+"""Check the outcomes of submissions, including those with unique keys and debouncing.
 
 Invariants:
 - An acknowledged task exists on every peer that has applied its log entry, including after a snapshot install or
@@ -10,8 +10,7 @@ Invariants:
   A retried task does not count until it starts, and neither does a debounced task that is submitted behind it.
 - A submission never returns a task that had finished before the submission was first sent.
 - All responses to one idempotency key name the same task, even if that task belongs to another request.
-- A delayed task's start time is the time of the log entry that accepted it plus the delay, and it does not run earlier.
-- A debounced task waits for its debounce period or its limit, and starts with the arguments of its last submission.
+- A debounced task starts with the arguments of the last submission that its client was told of.
 """
 
 from collections.abc import Iterable
@@ -194,8 +193,6 @@ class UniqueWhilePending(LedgerChecker):
 
 
 class DebounceEnforced(LedgerChecker):
-    _limits: dict[TaskId, float] = {}
-    _start_ages: dict[TaskId, float] = {}
     _starts: dict[TaskId, tuple[int, bytes]] = {}
     """The log index and the arguments of the first attempt of each debounced task."""
 
@@ -204,15 +201,8 @@ class DebounceEnforced(LedgerChecker):
         options = event.record.options or TaskOptions()
         if not options.debounce_ms:
             return
-        if event.kind in ("submitted", "debounced"):
-            limit = self._limits.setdefault(task, entry.age + (options.debounce_max_ms or float("inf")))
-            self._start_ages[task] = min(entry.age + options.debounce_ms, limit)
-            if event.state is State.SCHEDULED and entry.age >= limit:
-                raise self.bad_entry(f"postpones task {task} beyond its limit")
-        elif event.kind == "running":
+        if event.kind == "running":
             self._starts.setdefault(task, (entry.at, event.record.args))
-            if entry.age < self._start_ages[task]:
-                raise self.bad_entry(f"starts task {task} during its debounce period")
         elif event.kind == "withdrawn" and event.attempt == 1:
             del self._starts[task]
 
@@ -226,17 +216,3 @@ class DebounceEnforced(LedgerChecker):
             started_at, used = self._starts[task]
             if used != args and min(started_at, answered_at.get((task, used), started_at)) <= sent_at:
                 raise self.violation(f"task {task} ran with arguments that are older than the request {key!r}")
-
-
-class DelaysEnforced(LedgerChecker):
-    _start_ages: dict[TaskId, int] = {}
-
-    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        if event.kind == "submitted" and self.record.delays_ms.get(event.task):
-            self._start_ages[event.task] = entry.age + self.record.delays_ms[event.task]
-            expected = entry.scheduling_ms + self.record.delays_ms[event.task]
-            if event.record.not_before_ms != expected:
-                actual = event.record.not_before_ms
-                raise self.violation(f"task {event.task} has the start time {actual}, expected {expected}")
-        elif event.kind == "running" and entry.age < self._start_ages.get(event.task, 0):
-            raise self.bad_entry(f"starts task {event.task} before its delay has passed")

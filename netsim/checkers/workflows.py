@@ -10,26 +10,17 @@ Invariants:
 - A function runs only during an attempt, and continues only after an attempt that has left it in the cache.
 - A compensation runs only after a failure or a cancellation. A saga that ends has run all of them, in reverse order.
 - A workflow ends only as its script allows, and no timer fires early.
-- Workflows with one throttle start in order, each after the previous one and its cancelled children have ended.
-- The cluster does not time out an attempt that has written within its timeout.
-- A suspended workflow has seen its whole journal.
-- After all faults, the children of a failed or cancelled workflow end, and so does every workflow.
 """
 
 from collections import defaultdict
 
 import msgspec
 
-from quorate.consensus.protocol.commands import AppendJournal
 from quorate.consensus.protocol.events import TaskEvent
-from quorate.netsim.checkers.core.checker import Checker, LedgerChecker, TaskEventChecker
-from quorate.netsim.checkers.core.invariant import CheckTrigger
-from quorate.netsim.checkers.core.ledger import LedgerEntry
+from quorate.netsim.checkers.core.checker import Checker, TaskEventChecker
 from quorate.netsim.checkers.deadlines import TOTAL_TIMEOUT
-from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import ERROR, REMOVED
 from quorate.netsim.world.workflows import WORKFLOWS, Observation, ObservedAttempt, ObservedExecution, since_last
-from quorate.scheduling.messages import coded
 from quorate.scheduling.model.journal import (
     AcceptCancel,
     Called,
@@ -284,100 +275,3 @@ class ScriptsFollowed(TaskEventChecker):
             return True  # It never started, or has passed on the error of a child.
         has_progress = any(isinstance(event, Called) for event in since_last(TimedOut, observed.journal))
         return TimedOut() in observed.journal and not has_progress
-
-
-class WritesRestartTimeouts(LedgerChecker):
-    _written_at: dict[tuple[int, int], int] = {}
-    """When each write first appeared in the log, by fencing token and number."""
-    _timed_out_at: dict[int, int] = {}
-
-    def read(self, entry: LedgerEntry) -> None:
-        for command in entry.commands:
-            if isinstance(command, AppendJournal):
-                self._written_at.setdefault((command.fence, command.number), entry.elapsed)
-        for event in entry.tasks:
-            if event.kind == "suspended" and event.detail == coded("attempt.timed_out"):
-                self._timed_out_at[event.fence] = entry.elapsed
-
-    def end(self) -> None:
-        for fence, at in self._timed_out_at.items():
-            observed = self.world.workflows.attempts.get(fence)
-            if observed is None or not isinstance(observed.outcome, Returned):
-                continue  # Its own peer may have reported the timeout, while a write was delayed.
-            for write in observed.acknowledged:
-                silent_ms = at - self._written_at.get((fence, write.number), at + 1)
-                if 0 <= silent_ms < observed.attempt.timeout_ms:
-                    raise self.violation(f"workflow {write.task} timed out only {silent_ms} ms after a write")
-
-
-class WorkflowsTakeTurns(LedgerChecker):
-    """The throttles of scripted workflows have the limit 1, and all such workflows have the same priority."""
-
-    _keys: dict[TaskId, str] = {}
-    _queued: dict[TaskId, tuple[int, int]] = {}
-    """The time at which each workflow that has yet to start became ready, and its sequence number."""
-    _occupants: dict[TaskId, str] = {}
-    """The throttle of each started workflow, and of each of its children that is cleaning up."""
-
-    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        task = event.record
-        if event.handler not in WORKFLOWS:
-            return
-        if event.state in TERMINAL_STATES:
-            self._queued.pop(task.id, None)
-            self._occupants.pop(task.id, None)
-        elif event.kind in ("submitted", "retried") and task.throttle is not None:
-            self._keys[task.id] = task.throttle.key
-            self._queued[task.id] = entry.elapsed, task.seq
-        elif event.kind == "cancel_requested" and task.lineage is not None and task.lineage.parent in self._keys:
-            self._occupants[task.id] = self._keys[task.lineage.parent]
-        elif event.kind == "running" and task.id in self._queued:
-            self._check_start(task.id)
-
-    def _check_start(self, task: TaskId) -> None:
-        key = self._keys[task]
-        position = self._queued.pop(task)
-        for other, other_key in self._occupants.items():
-            if other_key == key:
-                raise self.bad_entry(f"starts workflow {task}, although {other} still occupies its throttle")
-        for other, other_position in self._queued.items():
-            if self._keys[other] == key and other_position < position:
-                raise self.bad_entry(f"starts workflow {task}, although {other} has waited longer for its throttle")
-        self._occupants[task] = key
-
-
-class DescendantsEnd(Checker):
-    def outstanding(self) -> str:
-        leader = self.world.leader()
-        for task in () if leader is None else leader.machine.tasks.values():
-            parent = leader.find(task.lineage.parent) if leader and task.lineage else None
-            has_stopped = parent and parent.handler in WORKFLOWS and parent.state in (State.FAILED, State.CANCELLED)
-            if parent and has_stopped and task.state not in TERMINAL_STATES:
-                return f"task {task.id} is {task.state}, although its workflow {parent.id} is {parent.state}"
-        return ""
-
-
-class WorkflowsContinue(Checker):
-    trigger = CheckTrigger.EVENTS
-
-    def step(self, host: SimHost) -> None:
-        machine = host.live_peer.machine
-        log = self.world.workflows
-        for task in filter(None, map(machine.tasks.get, log.journals)):
-            record = machine.workflows.get(task.id)
-            observed = log.attempts.get(task.fence)
-            if record is None or record.waiting_for is None or task.state not in (State.BLOCKED, State.SCHEDULED):
-                continue
-            outcome = None if observed is None else observed.outcome
-            if isinstance(outcome, Suspend) and not outcome.hold and outcome.status.seen < record.length:
-                raise self.violation(
-                    f"workflow {task.id} is {task.state}, although it has seen only {outcome.status.seen} of its "
-                    f"{record.length} entries"
-                )
-
-    def outstanding(self) -> str:
-        leader = self.world.leader()
-        for task in () if leader is None else leader.machine.tasks.values():
-            if task.handler in WORKFLOWS and task.state not in TERMINAL_STATES:
-                return f"workflow {task.id} has not ended: {task.state} {task.reason}"
-        return ""

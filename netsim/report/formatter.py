@@ -171,7 +171,6 @@ CONTROL_TEXT = {
     "delete_schedule": "delete the schedule {key}",
     "pause_schedule": "pause the schedule {key}",
     "resume_schedule": "resume the schedule {key}",
-    "retry_run": "retry the latest run of the schedule {key} later",
     "trigger": "trigger the schedule {key}",
     "deploy": "change its declaration of the schedule {key}",
     "submit_unique": "submit {key} with a unique key",

@@ -43,6 +43,7 @@ class SharedState:
         highest_fences: The highest fencing token that the resource behind each lock has seen.
         disturbed_roots: The root of each task on which the operation `intervene` has acted.
         purged_unique_keys: The unique keys of the tasks that a client tried to purge.
+        remote_owners: The latest record of each namespace that the other shards have.
         owner_records: Every record that the other shards have seen or created, for sending it again later.
     """
 
@@ -59,6 +60,7 @@ class SharedState:
     highest_fences: dict[PrimitiveKey, int] = field(default_factory=dict)
     disturbed_roots: set[TaskId] = field(default_factory=set)
     purged_unique_keys: set[str] = field(default_factory=set)
+    remote_owners: dict[str, OwnerRecord] = field(default_factory=dict)
     owner_records: list[OwnerRecord] = field(default_factory=list)
 
     def next_number(self, counter: str) -> int:

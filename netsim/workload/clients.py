@@ -48,7 +48,6 @@ ADMINISTRATIVE: dict[str, type[SimClient]] = {
     **dict.fromkeys(("kv_put", "kv_get"), controls.KvClient),
     **dict.fromkeys(shards.OPERATIONS, shards.ShardClient),
     "deploy": controls.Deployer,
-    "retry_run": controls.RunRetrier,
     "submit_unique": UniqueKeyClient,
 }
 """The operations after which the operator cleans up."""

@@ -59,21 +59,11 @@ from quorate.scheduling.model.task import NewTask, TaskId
 SCHEDULE_NAMESPACE = "calendar"
 KV_NAMESPACE = "default"
 ERASURE_TIMEOUT_S = 5.0
-RETRY_RUN_AFTER_S = 4.0
 OPERATIONS = (
     "set_schedule", "delete_schedule", "pause_schedule", "resume_schedule", "trigger", "set_namespace", "pause",
     "resume", "prioritize", "purge", "roll_out", "promote", "roll_back",
 )  # fmt: skip
 """For a pause, the key names what to pause, such as `peer a`. For a rollout, it is the handler's name."""
-
-
-class RunRetrier(SingleRequestClient):
-    """Retries the latest run of a schedule after `RETRY_RUN_AFTER_S`. This is rejected unless the run has failed."""
-
-    def send(self, connection: Connection) -> None:
-        schedule = connection.peer.machine.schedules.get(SCHEDULE_NAMESPACE, self.key)
-        if schedule is not None and schedule.last_task:
-            self.world.after(RETRY_RUN_AFTER_S, self.retry_once, schedule.last_task)
 
 
 class ControlClient(SingleRequestClient):

@@ -15,9 +15,7 @@ from quorate.consensus.protocol.commands import (
     ChangeValue,
     Command,
     DeleteSchedule,
-    Done,
     OpenClientSession,
-    Outcome,
     OwnerRecord,
     PurgedTask,
     PurgeTasks,
@@ -27,7 +25,6 @@ from quorate.consensus.protocol.commands import (
     Submit,
     TransferNamespace,
 )
-from quorate.netsim.checkers.core.client_record import NamespaceWrite
 from quorate.netsim.scenario.scenario import LOCAL_SHARD, OTHER_SHARDS
 from quorate.netsim.workload.base import Connection, SingleRequestClient
 from quorate.netsim.workload.dags import new_task
@@ -67,13 +64,9 @@ class ShardClient(SingleRequestClient):
         elif records := [record for record in self.shared.owner_records if record.namespace == namespace]:
             self._propose(RecordOwners(tuple(self.rng.choice(records) for _ in range(1 + self.rng.below(3)))))
 
-    def _propose(self, command: Command, write: NamespaceWrite | None = None) -> None:
-        def on_response(outcome: Outcome, _index: int) -> None:
-            if write is not None and isinstance(outcome, Done):
-                self.record.namespace_writes.append(write._replace(at_response=self.record.remote_owners.get(self.key)))
-
+    def _propose(self, command: Command) -> None:
         connection = self._connection
-        reply = connection.track(on_response)
+        reply = connection.track()
         if isinstance(command, Submit):
             connection.request.ids = tuple(task.id for task in command.tasks)
         connection.peer.propose(command, connection.deadline, reply)
@@ -88,17 +81,16 @@ class ShardClient(SingleRequestClient):
     def _write(self, peer: Peer, namespace: str, kind: str) -> None:
         name = f"w{len(self.record.requests)}"
         run_s = self.rng.rounded(0.01, 0.3, 3)
-        write = NamespaceWrite(namespace, kind, self.record.remote_owners.get(namespace))
         if kind == "task":
-            self._propose(Submit((new_task(peer.new_id(), HandlerBehavior(run_s, 0), namespace=namespace),)), write)
+            self._propose(Submit((new_task(peer.new_id(), HandlerBehavior(run_s, 0), namespace=namespace),)))
         elif kind == "key":
-            self._propose(ChangeValue(PutValue(namespace, name, b"1")), write)
+            self._propose(ChangeValue(PutValue(namespace, name, b"1")))
         elif kind == "lock":
             self._propose(OpenClientSession(name, 1_000))
-            self._propose(Acquire("lock", namespace, (name,), name, "", name, hold_ms=round(run_s * 2_000)), write)
+            self._propose(Acquire("lock", namespace, (name,), name, "", name, hold_ms=round(run_s * 2_000)))
         elif kind == "schedule":
             spec = ScheduleSpec("every 1s", "UTC", new_task(TaskId(""), HandlerBehavior(run_s, 0), namespace=namespace))
-            self._propose(SetSchedule(namespace, name, spec, (peer.scheduling_ms() // 1000 + 1) * 1000), write)
+            self._propose(SetSchedule(namespace, name, spec, (peer.scheduling_ms() // 1000 + 1) * 1000))
         else:
             behavior = HandlerBehavior(run_s, 0, stages=1, target=namespace)
             self._propose(Submit((new_task(peer.new_id(), behavior),)))
@@ -117,28 +109,24 @@ class ShardClient(SingleRequestClient):
     def _receive(self, peer: Peer, namespace: str) -> None:
         """Read the namespace's record from a peer, which may lag behind, and take it over if it is new."""
         record = peer.machine.shards.owners.get(namespace)
-        known = self.record.remote_owners.get(namespace)
+        known = self.shared.remote_owners.get(namespace)
         if record is not None and (known is None or record.epoch > known.epoch):
-            self.record.remote_owners[namespace] = record
+            self.shared.remote_owners[namespace] = record
             self.shared.owner_records.append(record)
 
     def _return(self, peer: Peer, namespace: str) -> None:
         """Use the namespace and give it back, sometimes by way of a third shard. Then send its latest record."""
         self._receive(peer, namespace)
-        while (record := self.record.remote_owners.get(namespace)) is not None and record.owner != LOCAL_SHARD:
+        while (record := self.shared.remote_owners.get(namespace)) is not None and record.owner != LOCAL_SHARD:
             was_recovered = self.world.conditions.past and self.rng.with_probability(0.3)
             floor = token_floor(peer.wall_ms()) if was_recovered else 0
             tokens = (record.fence, record.version)
             fence, version = (max(token, floor) + self.rng.below(MAX_TOKENS_USED) + 1 for token in tokens)
-            self.record.remote_tokens += [
-                (namespace, "fencing token", record.fence + 1, fence),
-                (namespace, "key version", record.version + 1, version),
-            ]
             to = OTHER_SHARDS[1] if record.owner == OTHER_SHARDS[0] and self.rng.with_probability(0.3) else LOCAL_SHARD
-            self.record.remote_owners[namespace] = OwnerRecord(
+            self.shared.remote_owners[namespace] = OwnerRecord(
                 namespace, to, record.epoch + 1, peer.wall_ms(), fence, version
             )
-            self.shared.owner_records.append(self.record.remote_owners[namespace])
+            self.shared.owner_records.append(self.shared.remote_owners[namespace])
         if record is not None and (local := peer.machine.shards.local) is not None:
             # Another shard may also name an unrelated group. It comes too late to replace this one.
             self._propose(RecordOwners((record,), (local.group, ShardGroup(LOCAL_SHARD, "unrelated"))))

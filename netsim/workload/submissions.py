@@ -79,7 +79,6 @@ class UniqueKeyClient(SingleRequestClient):
         delay_ms = round(params.delay_s * 1000)
         task = new_task(peer.new_id(), behavior, key=self.key, options=options, delay_ms=delay_ms)
         (task,) = connection.upload_arguments([task])
-        self.record.delays_ms[task.id] = delay_ms
         sent_at = self.shared.first_sent_at.setdefault(self.key, peer.machine.index)
 
         def on_response(outcome: Outcome, _index: int) -> None:

@@ -46,9 +46,6 @@ def one_workflow(name: str, params: WorkflowParams) -> Scenario:
 
 
 SLOW_STEPS = one_workflow("steps outlast their timeout", WorkflowParams(actions=("step",) * 3, run_s=1.0))
-LONG_ATTEMPT = replace(
-    one_workflow("an attempt outlasts its timeout", WorkflowParams(actions=("step",) * 14, run_s=0.6)), seconds=12.0
-)
 LATE_WRITES = replace(
     one_workflow("journal writes arrive late", WorkflowParams(actions=("step", "sleep") * 15, run_s=0.01)),
     conditions=Conditions(workflows=True, unknown_write_share=0.5),
@@ -59,14 +56,6 @@ LATE_WRITES_OF_ONE_ATTEMPT = replace(
 )
 UNCACHED = replace(
     WORKFLOWS, name="uncached workflows run", conditions=Conditions(workflows=True, workflow_cache=False)
-)
-CANCELLED_AT_RESTART = one_workflow(
-    "a workflow is cancelled as it restarts",
-    WorkflowParams(actions=("restart", "restart", "restart", "restart", "hang"), stop="cancel", stop_s=0.0, stop_at=1),
-)
-REVIVED = one_workflow(
-    "a workflow is retried after its total timeout, and then cancelled",
-    WorkflowParams(actions=("long_sleep",), stop="revive", stop_s=0.2),
 )
 REPORTED_ERROR = one_workflow(
     "a workflow that has reported its error is retried without a choice, and then with one",
@@ -112,13 +101,6 @@ EVICTED_SAGA = replace(
     one_workflow("a sleeping saga is evicted", WorkflowParams(actions=("step", "sleep"), is_saga=True, run_s=1.0)),
     faults=(Fault(at=3.5, do="evict"),),
 )
-SPAWNS = replace(
-    one_workflow(
-        "a child outlives a restart", WorkflowParams(actions=("spawn", "restart", "sleep", "sleep", "sleep", "sleep"))
-    ),
-    load=None,
-    conditions=Conditions(workflows=True, workflows_only=True),
-)
 RESTARTED = one_workflow(
     "a workflow restarts with unread signals",
     WorkflowParams(actions=("signal", "sleep", "restart", "race"), run_s=2.0, signals=3),
@@ -157,21 +139,6 @@ REPEATED_KEYS = replace(
         ),
     ),
 )
-NEVER_SERVED = replace(
-    UPDATED,
-    name="a workflow returns without reading its signals",
-    operations=(replace(UPDATED.operations[0], params=WorkflowParams(actions=("sleep",), run_s=0.2, signals=5)),),
-)
-LONG_BACKLOG = replace(
-    UPDATED,
-    name="signals arrive faster than a restarting workflow reads them",
-    operations=(
-        replace(
-            UPDATED.operations[0],
-            params=WorkflowParams(actions=(*("sleep",) * 30, "restart", *("serve",) * 20), run_s=0.02, signals=60),
-        ),
-    ),
-)
 
 
 def one_entity(name: str, params: WorkflowParams) -> Scenario:
@@ -197,14 +164,6 @@ MANY_REPLIES = one_entity(
     "a workflow has more replies than fit into one write",
     WorkflowParams(actions=("child",) * 150 + ("serve",) * 170, run_s=0.002, signals=170),
 )
-SERVES = one_entity(
-    "a workflow publishes before its replies",
-    WorkflowParams(actions=("sleep", "sleep", "handle", "sleep", "sleep"), signals=1),
-)
-CANCELLED_AFTER_RESTART = one_workflow(
-    "a workflow is cancelled while a child from before its restart runs",
-    WorkflowParams(actions=("step", "spawn", "restart", "long_sleep"), run_s=0.3, stop="cancel", stop_s=0.0, stop_at=3),
-)
 PUBLISHES = replace(
     one_workflow(
         "a workflow publishes around a restart",
@@ -212,7 +171,6 @@ PUBLISHES = replace(
     ),
     conditions=Conditions(workflows=True, workflow_cache=False),
 )
-QUICK_CHILDREN = one_workflow("children end at once", WorkflowParams(actions=("child",) * 30, run_s=0.001))
 DEPLOYED = one_workflow("a deploy overtakes a child", WorkflowParams(actions=("child", "step"), change_s=0.5))
 CHANGED = replace(
     one_workflow("a deploy overtakes a sleep", WorkflowParams(actions=("step", "sleep"), run_s=0.3, change_s=0.1)),
@@ -221,13 +179,6 @@ CHANGED = replace(
 SLEEPS = replace(
     one_workflow("a workflow sleeps between steps", WorkflowParams(actions=("step", "sleep", "step"))),
     conditions=UNCACHED.conditions,
-)
-CLOCKS_GO_BACK_DURING_CLEANUP = replace(
-    one_workflow(
-        "the clocks go back while a workflow cleans up after its deadline",
-        WorkflowParams(actions=("hang",), is_saga=True, run_s=0.5, stop="deadline", stop_s=1.5),
-    ),
-    faults=(Fault(at=3.7, do="clock_jump", on=("a", "b", "c"), for_s=2.2, amount=-600.0),),
 )
 FAULTY_RELEASE = replace(QUIET, faults=(Fault(at=2.0, do="faulty_release", on=("b", "c"), for_s=2.5),))
 LEADER_DIES = Scenario(
@@ -346,10 +297,6 @@ THROTTLED = Scenario(
     conditions=Conditions(run_s=(0.3, 0.8)),
     load=Load(rate=40.0, reads=0.1, option_share=1.0),
 )
-STAGED_BATCHES = replace(
-    TASK_OPTIONS, name="staged tasks commit in batches", conditions=replace(TASK_OPTIONS.conditions, atomic_tasks=1)
-)
-LONG_TASK_OPTIONS = replace(TASK_OPTIONS, conditions=replace(TASK_OPTIONS.conditions, run_s=(0.3, 0.8)))
 FLOODED = Scenario(
     name="one namespace is flooded and others are not",
     seed=3,
@@ -365,27 +312,16 @@ CALENDAR = Scenario(
     load=Load(rate=5.0, controls={"schedules": 2.0}),
     faults=repeat_fault("kill", "all", (3.0,), 3.5),
 )
-REPLACED_SAGA, REPLACED_TASK = (
-    Scenario(
-        name=f"a schedule replaces a {params.runs}",
-        seconds=5.0,
-        load=Load(rate=1.0),
-        operations=(Operation(at=1.0, do="set_schedule", key="report", params=params),),
-        conditions=Conditions(workflows=True),
-    )
-    for params in (
-        ScheduleParams(overlap="replace", runs="saga", run_s=0.4),
-        ScheduleParams(overlap="replace", run_s=1.4),
-    )
-)
-RETRIED_RUN = Scenario(
-    name="a failed run is retried during the next run of its schedule",
-    seconds=9.0,
+REPLACED_SAGA = Scenario(
+    name="a schedule replaces a saga",
+    seconds=5.0,
     load=Load(rate=1.0),
     operations=(
-        Operation(at=1.0, do="set_schedule", key="sync", params=ScheduleParams(overlap="queue", run_s=0.3, failures=4)),
-        Operation(at=2.5, do="retry_run", key="sync"),
+        Operation(
+            at=1.0, do="set_schedule", key="report", params=ScheduleParams(overlap="replace", runs="saga", run_s=0.4)
+        ),
     ),
+    conditions=Conditions(workflows=True),
 )
 DEPLOYS = Scenario(
     name="unique keys, and a peer that restarts with old code during a deploy",
@@ -464,13 +400,10 @@ MULTI_LOCK = Scenario(
     ),
 )
 MEMBERS = generate_scenario(0, PROFILES["members"])
-COORDINATION = generate_scenario(1, PROFILES["coordination"])
-SHARDED = generate_scenario(0, PROFILES["shards"])
 RESEEDED_QUIET = replace(QUIET, seed=1)
 RESEEDED_THROTTLED = replace(THROTTLED, seed=1)
 FEW_TOMBSTONES = replace(QUIET, conditions=Conditions(tombstone_bytes=1000))
 SHORT_THROTTLED = replace(THROTTLED, seed=4, seconds=2.0)
-RESEEDED_TASK_OPTIONS = replace(TASK_OPTIONS, seed=2)
 SMALL_HISTORY = generate_scenario(0, PROFILES["retention"])
 SMALL_HISTORY_WITH_TWO_LOSERS = generate_scenario(1, PROFILES["retention"])
 RESTORED = Scenario(

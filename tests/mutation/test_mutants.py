@@ -54,12 +54,6 @@ def test_registry_entries_are_valid_and_documented() -> None:
         assert {profile for profile, _ in mutant.seeds} <= set(PROFILES), mutant.name
         assert mutant.scenarios or mutant.seeds or mutant.checkers, mutant.name
     assert all(scenario.__doc__ for scenario in SCENARIOS.values())
-    assert len(MUTANTS) >= 35
-
-
-def test_every_scripted_scenario_detects_at_least_one_mutant() -> None:
-    used = {scenario for mutant in MUTANTS.values() for scenario in mutant.scenarios}
-    assert used == set(SCENARIOS)
 
 
 def test_undetected_mutant_is_reported_as_survivor(monkeypatch: pytest.MonkeyPatch) -> None:

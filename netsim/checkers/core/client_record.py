@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Applied, Done, Outcome, OwnerRecord
+from quorate.consensus.protocol.commands import Applied, Done, Outcome
 from quorate.netsim.linearizability.history import EventType
 from quorate.scheduling.model.limits import PrimitiveKind
 from quorate.scheduling.model.task import Task, TaskId
@@ -258,18 +258,6 @@ class UniqueResponse(NamedTuple):
     args: bytes
 
 
-class NamespaceWrite(NamedTuple):
-    """An acknowledged write to a namespace that moves between shards.
-
-    `at_request` and `at_response` are the other shards' records of the namespace at those two times.
-    """
-
-    namespace: str
-    kind: str
-    at_request: OwnerRecord | None
-    at_response: OwnerRecord | None = None
-
-
 class LeaseGrant(NamedTuple):
     """A confirmation that a session lasts until the simulation time `until`.
 
@@ -320,13 +308,6 @@ class ClientRecord:
         """For those that are updates, the states and replies with which the client's waits have ended."""
         self.late_repetitions: list[tuple[str, Done, Applied]] = []
         """For each answer to a request that was repeated late: the request, its first outcome and that answer."""
-        self.namespace_writes: list[NamespaceWrite] = []
-        self.remote_owners: dict[str, OwnerRecord] = {}
-        """The latest record of each namespace that the other shards have."""
-        self.remote_tokens: list[tuple[str, str, int, int]] = []
-        """The tokens that the other shards issued, as (namespace, kind of token, first, last)."""
-        self.delays_ms: dict[TaskId, int] = {}
-        """The requested delay of each task, by the ID under which it was submitted."""
         self.history: list[ClientHistoryEntry] = []
         """All task operations, in the order in which clients observed them."""
 

@@ -63,6 +63,8 @@ def test_session_of_the_old_cluster_keeps_its_locks_but_gets_no_others() -> None
     log.done(acquire_command("old", "held"))
     log.recover()
     log.rejected(acquire_command("old", "free"), "no_session", "session")
+    log.rejected(OpenClientSession("old", 60_000), "session_closing")
+    assert log.machine.coordination.renewable_session("old") is None
     log.done(OpenClientSession("new", 60_000))
     assert len(log.done(acquire_command("new", "free"))) == 2
     assert len(log.done(acquire_command("new", "held"))) == 1, "the request has a number, but no token"

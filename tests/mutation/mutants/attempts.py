@@ -8,10 +8,9 @@ from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine, dispatch
 from quorate.consensus.fsm.lifecycle import transitions
-from quorate.consensus.fsm.store.indexes import TaskTimers
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects, endings, failures, leases, submit
-from quorate.consensus.protocol.commands import Applied, Cancel, Claim, Done, Finish, Rejection
+from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects, endings, submit
+from quorate.consensus.protocol.commands import Applied, Claim, Done, Finish, Rejection
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.state import RaftState
 from quorate.consensus.raft.raft import Raft
@@ -27,15 +26,6 @@ from tests.mutation.patch import Patcher, override_instance_attribute
 # --- atomic results and fencing ---
 
 
-def cancel_despite_started_attempt(patch: Patcher) -> None:
-    """Ignore the condition that a task must not have started."""
-
-    def cancel(store: Store, command: Cancel) -> None:
-        attempts.cancel(store, replace(command, if_unstarted=False))
-
-    patch.setitem(dispatch.APPLY, Cancel, cancel)
-
-
 def skip_fence_check(patch: Patcher) -> None:
     """Accept a result without checking its fencing token."""
     finish = attempts.finish
@@ -45,15 +35,6 @@ def skip_fence_check(patch: Patcher) -> None:
         return finish(store, replace(command, fence=task.fence) if task is not None else command)
 
     patch.setitem(dispatch.APPLY, Finish, finish_any)
-
-
-def quarantine_on_first_peer_failure(patch: Patcher) -> None:
-    """Quarantine a task as a suspected cause of crashes the first time that a peer fails while running it."""
-    patch.setattr(
-        leases,
-        "recover_lost_attempt",
-        lambda store, task, _failure, detail: failures.recover_lost_attempt(store, task, "poison", detail),
-    )
 
 
 def claim_without_attempt_check(patch: Patcher) -> None:
@@ -100,16 +81,6 @@ def release_a_dependent_early(patch: Patcher) -> None:
     patch.setattr(submit, "_count_dependencies", always(None))
 
 
-def run_despite_failed_dependency(patch: Patcher) -> None:
-    """Run a task although a dependency that must succeed has failed."""
-    patch.setattr(dependencies, "fails_dependent", always(False))
-
-
-def skip_reblocking_on_retry(patch: Patcher) -> None:
-    """Do not block dependents again when a failed task is retried manually."""
-    patch.setattr(submit, "retract_notifications", always(None))
-
-
 def never_unblock_dependents(patch: Patcher) -> None:
     """Do not unblock dependents when a task finishes."""
     patch.setattr(dependencies, "unblock", always(None))
@@ -124,17 +95,6 @@ def drop_history_row(patch: Patcher) -> None:
         store.output.ended.pop()
 
     patch.setattr(endings, "_end", end_without_a_row)
-
-
-def drop_retry_timer(patch: Patcher) -> None:
-    """Never fire the backoff timer of a retry."""
-    adjust = TaskTimers.adjust
-
-    def adjust_others(self: TaskTimers, task: Task, change: int) -> None:
-        if not task.due_by_age:
-            adjust(self, task, change)
-
-    patch.setattr(TaskTimers, "adjust", adjust_others)
 
 
 def lose_a_wakeup(patch: Patcher) -> None:

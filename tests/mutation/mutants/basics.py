@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import Planner
-from quorate.consensus.fsm import ApplyResult, StateMachine, dispatch
+from quorate.consensus.fsm import StateMachine, dispatch
 from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.store import fair_share, tables
 from quorate.consensus.fsm.store.store import Store
@@ -26,20 +26,12 @@ from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.raft import Raft
 from quorate.consensus.replica import lookup
-from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.proposer import PendingOp, Proposer
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.storage.wal import WriteAheadLog
-from quorate.netsim.world.history import SimHistory
-from quorate.scheduling.model.history import HistoryRow
-from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.elections import grant_two_votes_in_a_term
+from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
-
-
-def always(value: Any) -> Callable[..., Any]:
-    """Return a function that ignores its arguments and returns `value`."""
-    return lambda *_, **__: value
 
 
 class FirstInstance:
@@ -146,18 +138,6 @@ def requeue_from_live_session(patch: Patcher) -> None:
     patch.setitem(dispatch.APPLY, Submit, submit_and_requeue)
 
 
-def report_false_divergence(patch: Patcher) -> None:
-    """Report a divergence although the replicas agree."""
-    applied, instances = DivergenceDetector.verify, FirstInstance()
-
-    def patched(self: DivergenceDetector, result: ApplyResult) -> bool:
-        if self._replica.machine.index == 100 and instances.first(self):
-            self.quarantined = "false alarm"
-        return applied(self, result)
-
-    patch.setattr(DivergenceDetector, "verify", patched)
-
-
 # --- Responses
 
 
@@ -233,17 +213,6 @@ def stop_applying_on_one_peer(patch: Patcher) -> None:
         return may_apply(self) and not (instances.first(self) and self.machine.index > 60)
 
     patch.setattr(Peer, "can_apply", can_apply)
-
-
-def skew_history_timestamps(patch: Patcher) -> None:
-    """Store different times in the history of one peer."""
-    append, instances = SimHistory.append, FirstInstance()
-
-    def append_late(self: SimHistory, index: int, rows: Sequence[HistoryRow]) -> None:
-        late = [replace(row, ended_stamp=row.ended_stamp + 1) if isinstance(row, Task) else row for row in rows]
-        append(self, index, late if instances.first(self) else rows)
-
-    patch.setattr(SimHistory, "append", append_late)
 
 
 # --- Scheduling

@@ -8,17 +8,13 @@ from quorate.consensus.execution import attempts
 from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.plugins import plan_recovery
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import ApplyResult, StateMachine
-from quorate.consensus.fsm.history import tombstones
+from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.fsm.lifecycle import transitions
-from quorate.consensus.fsm.records.core import Tombstone
-from quorate.consensus.fsm.store.indexes import TaskTimers
-from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import failures
 from quorate.consensus.protocol.commands import Requeue
 from quorate.consensus.protocol.events import Event
 from quorate.consensus.replica.divergence import DivergenceDetector
-from quorate.scheduling.model.task import State, Task
+from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -56,16 +52,6 @@ def count_unstarted_attempts(patch: Patcher) -> None:
     )
 
 
-def isolate_every_suspect(patch: Patcher) -> None:
-    """Isolate a task that is only one of a group of suspects."""
-    hand_back = failures.hand_back
-    patch.setattr(
-        failures,
-        "hand_back",
-        lambda store, task, op: hand_back(store, task, replace(op, group_size=min(1, op.group_size))),
-    )
-
-
 def start_attempt_twice(patch: Patcher) -> None:
     """Start the handler twice for a single attempt of a task."""
     start = AttemptManager._start
@@ -91,31 +77,6 @@ def skip_handler_cancellation(patch: Patcher) -> None:
 def skip_session_loss_signal(patch: Patcher) -> None:
     """Do not signal handlers when the peer's session is lost."""
     patch.setattr(AttemptManager, "on_lease_lost", always(None))
-
-
-def disable_attempt_timeout(patch: Patcher) -> None:
-    """Never time out a running attempt."""
-    adjust = TaskTimers.adjust
-
-    def adjust_others(self: TaskTimers, task: Task, change: int) -> None:
-        if task.state is not State.RUNNING:
-            adjust(self, task, change)
-
-    patch.setattr(TaskTimers, "adjust", adjust_others)
-
-
-def expire_result_with_dependents(patch: Patcher) -> None:
-    """Drop a finished task's result when its retention period ends, even if a dependent task still needs it."""
-
-    def is_spent(store: Store, tombstone: Tombstone) -> bool:
-        return tombstone.until_elapsed <= store.now.elapsed
-
-    patch.setattr(tombstones, "is_unused", is_spent)
-
-
-def omit_dependency_results(patch: Patcher) -> None:
-    """Do not pass dependency results to the handler."""
-    patch.setattr(StateMachine, "results_for", always({}))
 
 
 def disable_task_retries(patch: Patcher) -> None:

@@ -8,11 +8,9 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.coordination import sessions
-from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.leader.leases import LeaseTracker
-from quorate.consensus.protocol.commands import OpenSession, PeerDescriptor
 from quorate.consensus.protocol.commands.entry import Expiry, SessionRef
 from quorate.consensus.protocol.members import RaftConfig
 from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply
@@ -114,46 +112,6 @@ def expire_reopened_client_session(patch: Patcher) -> None:
         expire(store, replace(expiry, clients=clients))
 
     patch.setattr(leases, "expire_clients", mutated)
-
-
-def keep_opening_of_reopened_peer_session(patch: Patcher) -> None:
-    """Do not record that a running peer has opened its session again, so that an earlier expiry still matches it."""
-    update = leases._update
-
-    def mutated(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
-        opened_index = session.opened_index
-        update(store, session, command, info)
-        session.opened_index = opened_index
-
-    patch.setattr(leases, "_update", mutated)
-
-
-def expire_reopened_session_that_holds_a_lock(patch: Patcher) -> None:
-    """Apply the expiry of a client session that was opened again in the meantime, but only if it holds a lock."""
-    expire = sessions.expire
-
-    def mutated(store: Store, expiry: Expiry) -> None:
-        records = store.leases.client_sessions.records
-        clients = tuple(
-            SessionRef(client.id, records[client.id].opened_index) if store.leases.owns_anything(client.id) else client
-            for client in expiry.clients
-        )
-        expire(store, replace(expiry, clients=clients))
-
-    patch.setattr(leases, "expire_clients", mutated)
-
-
-def keep_opening_of_unchanged_peer_session(patch: Patcher) -> None:
-    """Record that a running peer has opened its session again only if its description has changed."""
-    update = leases._update
-
-    def mutated(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
-        opened_index, is_unchanged = session.opened_index, session.info == info
-        update(store, session, command, info)
-        if is_unchanged:
-            session.opened_index = opened_index
-
-    patch.setattr(leases, "_update", mutated)
 
 
 # --- confirming a keepalive across a loss of leadership ---

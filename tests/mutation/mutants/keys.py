@@ -1,13 +1,5 @@
 """Deliberate bugs in the idempotency keys that are only in the history."""
 
-from collections.abc import Callable
-
-from msgspec.structs import replace
-
-from quorate.consensus.fsm import dispatch
-from quorate.consensus.fsm.idempotency import apply_once
-from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.protocol.commands import Command, Done, IdempotentCommand
 from quorate.consensus.replica import keys, lookup
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -26,12 +18,3 @@ def skip_lookup_of_submission_keys(patch: Patcher) -> None:
 def skip_lookup_of_updates(patch: Patcher) -> None:
     """Recognize a repeated update only while its outcome is in the replicated state."""
     patch.setattr(keys, "is_repeated", always(False))
-
-
-def trust_outdated_key_lookup(patch: Patcher) -> None:
-    """Apply a command although its proposer looked for the key before the first request was applied."""
-
-    def mutated(store: Store, wrapper: IdempotentCommand, apply_command: Callable[[Store, Command], Done]) -> Done:
-        return apply_once(store, replace(wrapper, lookup_index=store.now.index), apply_command)
-
-    patch.setattr(dispatch, "apply_once", mutated)

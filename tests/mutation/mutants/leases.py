@@ -2,7 +2,6 @@
 
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import StateMachine
-from quorate.consensus.fsm.coordination import locks, wait_queues
 from quorate.consensus.fsm.history import tombstones
 from quorate.consensus.fsm.queries.coordination import CoordinationQueries
 from quorate.consensus.leader import leader
@@ -168,11 +167,6 @@ def restart_silent_session_after_election(patch: Patcher) -> None:
         self._clients = LeaseTimers(self._replica.machine.coordination.sessions, now)
 
     patch.setattr(LeaseTracker, "begin_term", mutated)
-
-
-def release_revoked_lock_at_once(patch: Patcher) -> None:
-    """Admit the next waiter as soon as an operator forces a release."""
-    patch.setattr(locks, "_revoke", lambda store, ticket: wait_queues.remove_ticket(store, ticket, "broken"))
 
 
 def wait_forever_for_revoked_holder(patch: Patcher) -> None:

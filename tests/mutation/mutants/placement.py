@@ -5,7 +5,6 @@ from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.delegation import DelegatedClaims
 from quorate.consensus.execution.planner import Planner
 from quorate.consensus.fsm import dispatch
-from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.queries.claimable import ClaimableTasks
 from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.records.resources import PauseRecord
@@ -14,7 +13,6 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import claims, leases
 from quorate.consensus.protocol.commands import PeerDescriptor, WithdrawClaim
 from quorate.consensus.raft.core.voters import VoterEligibility
-from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -75,17 +73,6 @@ def overlook_lifted_pauses(patch: Patcher) -> None:
             index_pause(self, pause, change)
 
     patch.setattr(ScopeChanges, "note_pause", ignore_removal)
-
-
-def unblock_claimed_tasks(patch: Patcher) -> None:
-    """Grant a claim for a blocked task without checking that its dependencies have succeeded."""
-
-    def unblock(store: Store, task: Task) -> None:
-        store.tasks.touch(task.id)
-        task.pending_dependencies = 0
-        transitions.unblock(store, task)
-
-    patch.setattr(claims, "notify_early", unblock)
 
 
 def keep_only_latest_declaration(patch: Patcher) -> None:

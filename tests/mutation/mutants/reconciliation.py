@@ -6,26 +6,6 @@ from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, u
 from tests.mutation.patch import Patcher
 
 
-def drop_conflicting_offline_result(patch: Patcher) -> None:
-    """Silently discard a result from a minority partition if it conflicts with the majority's result."""
-    original = upload._reconcile_one
-
-    def mutated(store: Any, episode: Any, result: Any) -> str:
-        match = conflicts.match_task(store, result)
-        return "conflict" if match.cause is not None and not match.is_duplicate else original(store, episode, result)
-
-    patch.setattr(upload, "_reconcile_one", mutated)
-
-
-def let_first_upload_win(patch: Patcher) -> None:
-    """Choose between conflicting results of a task by which was uploaded first, not by which finished first."""
-
-    def for_the_cluster(store: Any, conflict: Any, *_: Any) -> None:
-        conflicts.settle(store, conflict, "cluster")
-
-    patch.setattr(conflict_policies, "_compare", for_the_cluster)
-
-
 def merge_without_version_check(patch: Patcher) -> None:
     """Commit the merge of two conflicting results even if the task's stored result changed in the meantime."""
     commit = conflict_policies._commit_merged

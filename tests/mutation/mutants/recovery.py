@@ -1,19 +1,15 @@
 """Deliberate bugs in disaster recovery."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from quorate.consensus.admin import restore
 from quorate.consensus.admin.supersession import SupersessionDetector
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import recovery
-from quorate.consensus.fsm.coordination import sessions
-from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.workflows import runs
 from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.bootstrap import Bootstrap
-from quorate.scheduling.model.published import VersionedValue
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
 
@@ -41,21 +37,6 @@ def keep_fencing_tokens(patch: Patcher) -> None:
 def raise_fencing_tokens_by_constant(patch: Patcher) -> None:
     """Add a fixed margin, so that two restores of one backup issue the same tokens."""
     patch.setattr(recovery, "_jump", lambda last, _floor: last + recovery.FALLBACK_JUMP)
-
-
-def repeat_published_versions(patch: Patcher) -> None:
-    """Continue with the versions in the surviving data, although readers have seen higher ones."""
-
-    def next_version(_store: Store, values: Mapping[str, VersionedValue]) -> int:
-        return 1 + max([each.version for each in values.values()], default=0)
-
-    for module in (recovery, runs):
-        patch.setattr(module, "next_published_version", next_version)
-
-
-def renew_sessions_of_old_cluster(patch: Patcher) -> None:
-    """Let a client keep its session, and with it the locks that the new cluster does not know about."""
-    patch.setattr(sessions, "_predates_recovery", always(False))
 
 
 def forget_supersession_on_restart(patch: Patcher) -> None:

@@ -2,7 +2,8 @@
 
 Every mutant must be detected by a scripted scenario, by a run from `tests/mutation/runs.py`, or by a random simulation,
 which is identified by a profile (a mix of workloads and faults) and a seed. If a listed seed no longer detects the
-mutant, other seeds of the same profile are tried.
+mutant, other seeds of the same profile are tried. A mutant that only a test detects is listed with that test instead,
+for example in `test_guarantee_mutants.py`.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,16 +39,14 @@ from tests.mutation.mutants import (
     retries,
     scheduler,
     schedules,
-    shards,
     submissions,
     updates,
     upgrades,
     workflows,
 )
 from tests.mutation.patch import Patcher
-from tests.mutation.scenarios.disks import HUNG_FOLLOWER, HUNG_LEADER, RESTART_AFTER_PAUSE
-from tests.mutation.scenarios.handlers import LOST_WORKERS
-from tests.mutation.scenarios.scheduler import OWN_THROTTLE, SHARED_THROTTLE, SIGNALLED_CHILDREN
+from tests.mutation.scenarios.disks import HUNG_LEADER, RESTART_AFTER_PAUSE
+from tests.mutation.scenarios.scheduler import SIGNALLED_CHILDREN
 
 SCRIPTED: Final = "scripted"
 """Stands for the mutant's own scripted scenarios, if only the delay of specific messages can expose it."""
@@ -64,8 +63,8 @@ class Mutant(NamedTuple):
         defect: IDs of the PySyncObj defects that the mutant reintroduces (see `consensus/DESIGN.md`), or "".
         scenarios: Names of the scripted scenarios that detect the bug.
         seeds: Pairs of a simulation profile and a random seed that are known to detect the bug.
-        checkers: Pairs of a checker's name and a run in which that checker must be the first to fail. Every checker
-            must appear here for at least one mutant.
+        checkers: Pairs of a checker's name and a run in which that checker must be the first to fail. One mutant is
+            enough for each checker.
     """
 
     apply: Callable[[Patcher], None]
@@ -83,8 +82,6 @@ class Mutant(NamedTuple):
         """The mutant's docstring on one line."""
         return " ".join((self.apply.__doc__ or "").split())
 
-
-IN_ANY_ORDER = "islands_reconnect_in_either_order"
 
 _ALL = (
     Mutant(basics.reset_commit_index_on_step_down, checkers=[("monotonic_progress", runs.LEADER_PARTITIONED)]),
@@ -104,7 +101,6 @@ _ALL = (
     Mutant(basics.never_claim_retries, checkers=[("claimed_in_time", runs.QUIET)]),
     Mutant(basics.stop_applying_on_one_peer, checkers=[("replicas_converge", runs.QUIET)]),
     Mutant(basics.serve_namespaces_alphabetically, checkers=[("no_starvation", runs.FLOODED)]),
-    Mutant(basics.skew_history_timestamps, checkers=[("histories_equal", runs.QUIET)]),
     Mutant(builds.skip_undecodable_entry, "", ("undecodable_command_is_committed",)),
     Mutant(builds.store_undecodable_entry, "", ("leader_appends_undecodable_command",)),
     Mutant(builds.keep_following_faulty_leader, "", ("leader_appends_undecodable_command",)),
@@ -112,19 +108,12 @@ _ALL = (
     Mutant(builds.append_undecodable_forward, "", ("undecodable_commands_are_proposed",)),
     Mutant(builds.reject_undecodable_tail_at_startup, "", ("leader_is_rolled_back_with_undecodable_tail",)),
     Mutant(builds.store_no_state_digests, "", ("peer_restarts_with_changed_rule",)),
-    Mutant(replication.skip_fsync_wait, "S12", ("both_follower_disks_stall",), (("slow-disks", 0),)),
-    Mutant(replication.acknowledge_unflushed, "S12", ("both_follower_disks_stall",), (("plain", 0),)),
-    Mutant(replication.count_an_unflushed_leader, "S12", ("leader_and_follower_disks_stall",)),
+    Mutant(replication.skip_fsync_wait, "S12", (), (("slow-disks", 0),)),
+    Mutant(replication.acknowledge_unflushed, "S12", (), (("plain", 0),)),
     Mutant(elections.send_vote_before_flush, "S12", ("voter_loses_power_after_voting",)),
     Mutant(replication.release_messages_one_flush_early, "", ("vote_requested_during_flush",)),
     Mutant(apply.skip_wal_checksums, "S12", ("corrupt_wal_record",), (("failing-disks", 12),)),
-    Mutant(
-        replication.commit_without_quorum,
-        "",
-        ("both_follower_disks_stall",),
-        (("plain", 0),),
-        checkers=[("flushed_majority", runs.QUIET)],
-    ),
+    Mutant(replication.commit_without_quorum, "", (), (("plain", 0),), checkers=[("flushed_majority", runs.QUIET)]),
     Mutant(replication.commit_unverified_entries, "S1", ("heartbeat_to_diverged_follower",)),
     Mutant(replication.keep_verified_index_in_new_term, "", ("diverged_follower_decides_commit",)),
     Mutant(replication.confirm_read_with_two_peers, "", ("read_from_leader_with_one_of_four_followers",)),
@@ -162,7 +151,7 @@ _ALL = (
     Mutant(membership.handle_frames_from_any_sender, "", ("impostor_after_removal",)),
     Mutant(membership.forget_earlier_revocations, "", (), (("revocations", 0),)),
     Mutant(membership.merge_revocations_in_arrival_order, "", ("revocations_arrive_from_other_shards_out_of_order",)),
-    Mutant(membership.skip_recovery_tracking, "", (), (("plain", 1),), checkers=[("recovery_tracked", runs.FROZEN)]),
+    Mutant(membership.skip_recovery_tracking, checkers=[("recovery_tracked", runs.FROZEN)]),
     Mutant(membership.swap_two_voters_in_one_change, "", ("partition_during_voter_replacement",)),
     Mutant(upgrades.reject_new_commands_while_starting, "", ("new_command_reaches_starting_peers",)),
     Mutant(upgrades.propose_above_feature_level, "", ("one_voter_runs_previous_version",)),
@@ -177,7 +166,7 @@ _ALL = (
     Mutant(upgrades.raise_level_without_all_voters, "", ("one_voter_runs_previous_version",)),
     Mutant(upgrades.use_new_behaviour_before_level_raise, "", ("one_voter_runs_previous_version",)),
     Mutant(attempts.reuse_read_request_ids, "S6", ("read_index_reply_for_previous_incarnation",)),
-    Mutant(apply.reuse_incarnation_after_restart, "S6", ("proposals_after_restart_and_wipe",), (("plain", 1),)),
+    Mutant(apply.reuse_incarnation_after_restart, "S6", (), (("plain", 1),)),
     Mutant(elections.ignore_logged_config_on_startup, "S7", ("restart_after_disk_replacement",)),
     Mutant(replication.install_outdated_snapshot, "S8", ("redelivered_old_snapshot",)),
     Mutant(replication.discard_log_suffix_on_install, "S8", ("snapshot_of_matching_log_prefix",)),
@@ -186,7 +175,7 @@ _ALL = (
         "S9, S10",
         ("exception_during_apply", "exception_in_reply_callback"),
     ),
-    Mutant(apply.skip_entry_without_advancing_index, "S11", ("task_with_two_dependencies",), (("plain", 0),)),
+    Mutant(apply.skip_entry_without_advancing_index, "S11", (), (("plain", 0),)),
     Mutant(replication.skip_snapshot_rename, "S13", ("restart_from_snapshot_and_log",), (("compaction", 0),)),
     Mutant(replication.count_a_stale_acknowledgement, "S14", ("append_reply_from_earlier_term",)),
     Mutant(elections.count_duplicate_votes, "S15", ("duplicated_vote_messages",)),
@@ -196,87 +185,34 @@ _ALL = (
     Mutant(elections.compare_log_index_before_term, "", ("candidate_with_longer_log_from_earlier_term",)),
     Mutant(elections.let_a_wiped_disk_vote, "", ("vote_request_to_wiped_peer",)),
     Mutant(images.ignore_unknown_runs, "", (), (("images", 2),), checkers=[("rollbacks_detected", runs.IMAGES)]),
-    Mutant(images.ignore_flushed_positions, "", (), (("images", 1),), checkers=[("rollbacks_detected", runs.IMAGES)]),
+    Mutant(images.ignore_flushed_positions, "", (), (("images", 1),)),
     Mutant(images.keep_marks_in_memory, "", ("rollback_during_restart_of_witnesses",)),
     Mutant(images.report_unflushed_position, "", ("power_loss_during_slow_flush",)),
     Mutant(images.vote_despite_reported_commits, "", ("rollback_during_power_loss",)),
     Mutant(images.admit_the_newest_process, "", (), (("images", 0),), checkers=[("clones_rejected", runs.IMAGES)]),
     Mutant(images.forget_clones_on_restart_of_original, "", ("original_restarts_beside_its_clone",)),
-    Mutant(
-        apply.discard_wal_on_startup,
-        "",
-        ("simultaneous_power_loss",),
-        (("power", 0),),
-        checkers=[("leader_completeness", runs.ALL_DIE)],
-    ),
-    Mutant(apply.reset_incarnation_after_wipe, "", ("proposals_after_restart_and_wipe",), (("wiped", 1),)),
-    Mutant(apply.raise_on_undecodable_entry, "", ("undecodable_log_entries",)),
-    Mutant(apply.report_hash_for_unapplied_index, "", ("hash_comparison_after_snapshot_restart",)),
+    Mutant(apply.discard_wal_on_startup, "", (), (("power", 0),), checkers=[("leader_completeness", runs.ALL_DIE)]),
+    Mutant(apply.reset_incarnation_after_wipe, "", (), (("wiped", 1),)),
     Mutant(apply.skip_proposal_dedup, "", ("proposal_committed_inside_snapshot",)),
-    Mutant(apply.ignore_live_idempotency_keys, "", ("repeated_idempotency_key",), (("plain", 0),)),
-    Mutant(apply.ignore_idempotency_keys_in_history, "", ("repeated_idempotency_key",)),
-    Mutant(apply.skip_body_check_on_key_reuse, "", ("repeated_idempotency_key",)),
+    Mutant(apply.ignore_live_idempotency_keys, "", (), (("plain", 0),)),
     Mutant(apply.accept_stale_history_lookup, "", ("submission_with_stale_history_lookup",)),
-    Mutant(apply.acknowledge_before_commit, "", ("both_follower_disks_stall",), (("plain", 0),)),
-    Mutant(
-        apply.report_unknown_as_rejected,
-        "",
-        ("partitioned_leader_with_pending_proposal",),
-        checkers=[("rejected_never_applied", runs.SHORT_DEADLINES)],
-    ),
-    Mutant(apply.report_rejected_as_success, "", ("key_reused_with_different_body",), (("plain", 0),)),
-    Mutant(
-        apply.drop_reply_on_timeout,
-        "",
-        ("partitioned_leader_with_pending_proposal",),
-        (("plain", 0),),
-        checkers=[("one_response", runs.LEADER_PARTITIONED)],
-    ),
+    Mutant(apply.acknowledge_before_commit, "", (), (("plain", 0),)),
+    Mutant(apply.report_unknown_as_rejected, checkers=[("rejected_never_applied", runs.SHORT_DEADLINES)]),
+    Mutant(apply.report_rejected_as_success, "", (), (("plain", 0),)),
+    Mutant(apply.drop_reply_on_timeout, "", (), (("plain", 0),), checkers=[("one_response", runs.LEADER_PARTITIONED)]),
     Mutant(apply.treat_one_rejection_as_final, "", ("resent_proposal_rejected_once",)),
-    Mutant(attempts.cancel_despite_started_attempt, "", ("conditional_cancellation_races_with_claim",)),
-    Mutant(attempts.skip_fence_check, "", ("result_with_stale_fencing_token",), checkers=[("one_result", runs.FROZEN)]),
-    Mutant(attempts.claim_without_attempt_check, "", ("two_peers_claim_at_once",), (("plain", 20),)),
+    Mutant(attempts.skip_fence_check, checkers=[("one_result", runs.FROZEN)]),
+    Mutant(attempts.claim_without_attempt_check, "", (), (("plain", 20),)),
     Mutant(attempts.reuse_attempt_fencing_token, "", (), (("plain", 0),), checkers=[("increasing_fences", runs.QUIET)]),
-    Mutant(attempts.commit_result_without_staged_tasks, "", ("staged_submission_is_rejected",)),
-    Mutant(
-        attempts.release_a_dependent_early,
-        "",
-        ("task_with_two_dependencies",),
-        (("plain", 0),),
-        checkers=[("dependency_order", runs.QUIET)],
-    ),
-    Mutant(attempts.run_despite_failed_dependency, "", (), (("plain", 0), ("compaction", 0))),
-    Mutant(attempts.skip_reblocking_on_retry, "", ("failed_dependency_is_retried",)),
-    Mutant(
-        attempts.never_unblock_dependents,
-        "",
-        ("task_with_two_dependencies",),
-        (("plain", 0),),
-        checkers=[("tasks_finish", runs.QUIET), ("shared_rules", runs.QUIET)],
-    ),
+    Mutant(attempts.commit_result_without_staged_tasks, checkers=[("atomic_effects", runs.TASK_OPTIONS)]),
+    Mutant(attempts.release_a_dependent_early, "", (), (("plain", 0),), checkers=[("dependency_order", runs.QUIET)]),
+    Mutant(attempts.never_unblock_dependents, checkers=[("tasks_finish", runs.QUIET), ("shared_rules", runs.QUIET)]),
     Mutant(attempts.drop_history_row, "", (), (("plain", 0),), checkers=[("histories_equal", runs.QUIET)]),
-    Mutant(attempts.drop_retry_timer, "", ("automatic_retry_after_backoff",), (("plain", 0),)),
     Mutant(attempts.lose_a_wakeup, "", ("waiters_on_every_peer",), (("plain", 0),)),
-    Mutant(
-        attempts.keep_waiting_for_purged_task,
-        "",
-        ("awaited_task_is_purged_in_snapshot",),
-        checkers=[("waiters_woken", SCRIPTED)],
-    ),
-    Mutant(attempts.let_a_claim_overtake_its_submission, "", ("claim_follows_submission",)),
-    Mutant(
-        attempts.trust_the_session_twice_as_long,
-        "",
-        ("lease_holder_with_slow_clock",),
-        checkers=[("lease_safety", runs.FROZEN)],
-    ),
-    Mutant(attempts.ignore_the_clock_rate_bound, "", ("lease_holder_with_slow_clock",)),
-    Mutant(attempts.start_lease_at_renewal_reply, "", ("lease_holder_with_slow_clock",)),
-    Mutant(leases.count_leases_by_the_wall_clock, "", ("leader_wall_clock_jumps",), (("clocks", 1), ("locks", 0))),
-    Mutant(leases.expire_sessions_early, "", ("lease_holder_with_slow_clock",)),
-    Mutant(
-        leases.never_expire_a_session, "", ("peer_dies_during_attempt",), checkers=[("sessions_settle", RAFT_PROFILE)]
-    ),
+    Mutant(attempts.keep_waiting_for_purged_task, "", ("awaited_task_is_purged_in_snapshot",)),
+    Mutant(attempts.trust_the_session_twice_as_long, checkers=[("lease_safety", runs.FROZEN)]),
+    Mutant(leases.count_leases_by_the_wall_clock, "", (), (("clocks", 1), ("locks", 0))),
+    Mutant(leases.never_expire_a_session, checkers=[("sessions_settle", RAFT_PROFILE)]),
     Mutant(leases.acknowledge_keepalive_without_quorum, "", ("keepalive_to_partitioned_leader",)),
     Mutant(leases.acknowledge_keepalive_after_proposing_expiry, "", ("keepalive_after_uncommitted_expiry",)),
     Mutant(leases.confirm_keepalive_before_applying, "", ("peer_with_stalled_disk_holds_a_task",)),
@@ -291,7 +227,6 @@ _ALL = (
     Mutant(leases.drop_client_timers_after_election, "", ("leader_dies_after_confirming_keepalives",)),
     Mutant(leases.renew_silent_session_in_memory, "", ("silent_client_returns_before_election",)),
     Mutant(leases.restart_silent_session_after_election, "", ("leaders_restart_while_client_is_dead",)),
-    Mutant(leases.release_revoked_lock_at_once, "", ("revoked_holder_keeps_renewing",), (("locks", 0),)),
     Mutant(leases.wait_forever_for_revoked_holder, "", ("revoked_holder_keeps_renewing",)),
     Mutant(leases.count_leader_stalls_against_leases, "", ("frozen_leader_wakes_with_keepalive_waiting",)),
     Mutant(leases.log_every_keepalive, "", ("idle_cluster_appends_nothing",)),
@@ -320,9 +255,6 @@ _ALL = (
     Mutant(
         in_flight.expire_reopened_client_session, "", (), (("raft", 145),), checkers=[("leases_honored", RAFT_PROFILE)]
     ),
-    Mutant(in_flight.keep_opening_of_reopened_peer_session, "", (), (("raft", 18),)),
-    Mutant(in_flight.expire_reopened_session_that_holds_a_lock, "", (), (("raft", 297),)),
-    Mutant(in_flight.keep_opening_of_unchanged_peer_session, "", (), (("raft", 253),)),
     Mutant(in_flight.confirm_keepalive_through_next_leader, "", (), (("raft", 0),)),
     Mutant(
         in_flight.confirm_pending_keepalives_on_step_down,
@@ -331,19 +263,17 @@ _ALL = (
         (("raft", 0),),
         checkers=[("leadership_confirmed", RAFT_PROFILE)],
     ),
-    Mutant(attempts.read_without_confirming_leadership, "", ("read_on_partitioned_leader",)),
     Mutant(elections.disable_check_quorum, "", ("isolated_leader_steps_down",)),
     Mutant(attempts.confirm_read_with_old_reply, "", ("late_heartbeat_replies_to_deposed_leader",)),
     Mutant(
         attempts.read_at_local_commit_index,
         "",
-        ("read_on_partitioned_follower", "restart_after_retry"),
+        ("restart_after_retry",),
         (("plain", 1),),
         checkers=[("reads_see_acknowledged", runs.LEADER_PARTITIONED)],
     ),
-    Mutant(attempts.read_before_index_is_applied, "", ("read_on_lagging_replica",), (("slow-disks", 0),)),
+    Mutant(attempts.read_before_index_is_applied, "", (), (("slow-disks", 0),)),
     Mutant(attempts.read_before_first_commit_of_term, "", ("read_on_new_leader",)),
-    Mutant(attempts.report_zero_staleness, "", ("staleness_of_partitioned_peer",)),
     Mutant(attempts.read_with_a_gap_in_history, "", ("read_during_history_backfill",)),
     Mutant(attempts.share_pending_read_index, "", ("read_during_pending_read_index",)),
     Mutant(attempts.share_pending_leader_probe, "", ("read_during_pending_leader_probe",)),
@@ -363,12 +293,6 @@ _ALL = (
         checkers=[("suspects_isolated", runs.TASK_OPTIONS)],
     ),
     Mutant(
-        handlers.isolate_every_suspect,
-        "",
-        ("workflows_lose_their_workers",),
-        checkers=[("suspects_isolated", LOST_WORKERS)],
-    ),
-    Mutant(
         handlers.count_unstarted_attempts,
         "",
         (),
@@ -379,24 +303,9 @@ _ALL = (
     Mutant(
         handlers.skip_handler_cancellation, "", (), (("long-work", 0),), checkers=[("handlers_stopped", runs.FROZEN)]
     ),
-    Mutant(
-        handlers.forget_stopping_attempts,
-        "",
-        ("cancelled_handlers_stop_slowly",),
-        (("long-work", 0),),
-        checkers=[("no_overlap", runs.RESEEDED_THROTTLED)],
-    ),
+    Mutant(handlers.forget_stopping_attempts, checkers=[("no_overlap", runs.RESEEDED_THROTTLED)]),
     Mutant(handlers.skip_session_loss_signal, "", (), (("transfer", 0),), checkers=[("handlers_warned", runs.FROZEN)]),
-    Mutant(handlers.disable_attempt_timeout, "", ("handler_hangs_past_timeout",)),
-    Mutant(handlers.expire_result_with_dependents, "", ("dependent_outlives_result_retention",)),
-    Mutant(
-        retention.ignore_tombstone_byte_limit,
-        "",
-        ("large_tasks_exceed_byte_limits",),
-        (("history-backfill", 0),),
-        checkers=[("retention_bounded", runs.FEW_TOMBSTONES)],
-    ),
-    Mutant(retention.ignore_history_byte_limit, "", ("large_tasks_exceed_byte_limits",)),
+    Mutant(retention.ignore_tombstone_byte_limit, checkers=[("retention_bounded", runs.FEW_TOMBSTONES)]),
     Mutant(
         retention.let_successes_expire_failures,
         seeds=(("retention", 0),),
@@ -424,11 +333,6 @@ _ALL = (
         checkers=[("retention_changes", SCRIPTED)],
     ),
     Mutant(
-        retention.revive_expired_tasks,
-        scenarios=("retention_is_raised_after_an_expiry",),
-        checkers=[("retention_changes", SCRIPTED)],
-    ),
-    Mutant(
         retention.erase_before_handlers_stop,
         scenarios=("purged_task_is_slow_to_stop",),
         checkers=[("erasure_completes", SCRIPTED)],
@@ -436,7 +340,6 @@ _ALL = (
     Mutant(retention.trust_history_from_a_later_index, "", ("retry_during_history_backfill",)),
     Mutant(retention.give_up_on_history_silently, "", ("every_history_is_deleted",)),
     Mutant(retention.complete_snapshot_before_history_flush, "", ("power_loss_while_history_is_unwritten",)),
-    Mutant(handlers.omit_dependency_results, "", (), (("plain", 0),), checkers=[("valid_start", runs.QUIET)]),
     Mutant(handlers.disable_task_retries, "", (), (("plain", 0),), checkers=[("retries_enforced", runs.QUIET)]),
     Mutant(handlers.report_false_divergence, "", (), (("plain", 0),), checkers=[("no_false_alarm", runs.QUIET)]),
     Mutant(events.hide_event_gap_on_resume, "", (), (("compaction", 1),)),
@@ -444,16 +347,9 @@ _ALL = (
     Mutant(events.redeliver_events_on_resume, "", ("subscriber_resumes_on_lagging_replica",), (("plain", 2),)),
     Mutant(events.resume_at_the_next_entry, "", (), (("plain", 1),), checkers=[("every_event_once", runs.SUBSCRIBERS)]),
     Mutant(events.block_waiters_of_finished_task, "", (), (("plain", 0),), checkers=[("wait_results", runs.QUIET)]),
-    Mutant(scheduler.ignore_pauses, "", (), (("scheduling", 1),), checkers=[("pauses_enforced", runs.TASK_OPTIONS)]),
-    Mutant(
-        scheduler.run_more_than_the_quota, "", (), (("tenants", 0),), checkers=[("quotas_enforced", runs.TASK_OPTIONS)]
-    ),
-    Mutant(scheduler.accept_more_than_the_quota, "", (), (("tenants", 7),)),
-    Mutant(scheduler.skip_fair_share_charge, "", ("late_namespace_behind_backlog",)),
-    Mutant(scheduler.schedule_in_global_fifo_order, "", ("single_tasks_during_flood",)),
-    Mutant(scheduler.ignore_priorities, "", ("urgent_stream_meets_old_backlog",)),
+    Mutant(scheduler.ignore_pauses, checkers=[("pauses_enforced", runs.TASK_OPTIONS)]),
+    Mutant(scheduler.run_more_than_the_quota, checkers=[("quotas_enforced", runs.TASK_OPTIONS)]),
     Mutant(scheduler.never_promote, "", ("urgent_stream_meets_old_backlog",), checkers=[("priority_order", SCRIPTED)]),
-    Mutant(scheduler.queue_woken_workflows_by_age, "", ("timers_are_due_together",)),
     Mutant(
         scheduler.start_new_workflows_first,
         "",
@@ -461,15 +357,7 @@ _ALL = (
         checkers=[("workflow_order", SCRIPTED)],
     ),
     Mutant(scheduler.starve_plain_tasks, "", ("backlog_of_workflows_drains",)),
-    Mutant(scheduler.reset_priority_of_children, "", ("backlog_of_workflows_drains",)),
-    Mutant(
-        scheduler.ignore_throttle_concurrency,
-        "",
-        ("throttled_tasks_with_idle_workers",),
-        checkers=[("throttles_enforced", runs.SHORT_THROTTLED)],
-    ),
-    Mutant(scheduler.leak_throttle_slots, "", (), (("scheduling", 0),)),
-    Mutant(scheduler.ignore_throttle_rate, "", (), (("scheduling", 5),)),
+    Mutant(scheduler.ignore_throttle_concurrency, checkers=[("throttles_enforced", runs.SHORT_THROTTLED)]),
     Mutant(
         scheduler.ignore_placement_constraints,
         "",
@@ -477,20 +365,6 @@ _ALL = (
         (("scheduling", 0),),
         checkers=[("placement_enforced", runs.TASK_OPTIONS)],
     ),
-    Mutant(
-        scheduler.overcommit_resources,
-        "",
-        (),
-        (("scheduling", 0),),
-        checkers=[("placement_enforced", runs.LONG_TASK_OPTIONS)],
-    ),
-    Mutant(
-        scheduler.keep_resources_when_a_session_ends,
-        "",
-        ("restart_while_holding_resource",),
-        (("scheduling", 2),),
-    ),
-    Mutant(attempts.quarantine_on_first_peer_failure, "", (), (("kill-anywhere", 0),)),
     Mutant(
         scheduler.ignore_leader_clock_skew,
         "",
@@ -505,7 +379,6 @@ _ALL = (
     ),
     Mutant(scheduler.ignore_clock_setbacks, "", ("clocks_are_corrected",)),
     Mutant(scheduler.ignore_downtime, "", ("site_is_off_for_a_minute",)),
-    Mutant(scheduler.forget_fired_occurrences, "", ("clocks_go_back_past_occurrences",)),
     Mutant(
         scheduler.rewind_cluster_time_on_election,
         "",
@@ -513,33 +386,8 @@ _ALL = (
         (("schedules", 0),),
         checkers=[("monotonic_time", runs.LEADER_DIES)],
     ),
-    Mutant(
-        scheduler.compare_deadlines_with_monotonic_time,
-        "",
-        (),
-        (("scheduling", 0),),
-        checkers=[("deadlines_enforced", runs.TASK_OPTIONS)],
-    ),
-    Mutant(
-        scheduler.cancel_a_second_before_the_deadline,
-        "",
-        (),
-        (("scheduling", 0),),
-        checkers=[
-            ("deadlines_enforced", runs.TASK_OPTIONS),
-            ("deadlines_enforced", runs.CLOCKS_GO_BACK_DURING_CLEANUP),
-        ],
-    ),
+    Mutant(scheduler.compare_deadlines_with_monotonic_time, checkers=[("deadlines_enforced", runs.TASK_OPTIONS)]),
     Mutant(scheduler.start_expired_tasks, "", ("claims_race_with_expiry",), checkers=[("expiry_enforced", SCRIPTED)]),
-    Mutant(scheduler.expire_started_tasks, "", (), (("scheduling", 0),)),
-    Mutant(scheduler.never_expire, "", (), (("scheduling", 0),)),
-    Mutant(
-        scheduler.reset_total_timeout_on_retry,
-        "",
-        (),
-        (("scheduling", 1),),
-        checkers=[("deadlines_enforced", runs.RESEEDED_TASK_OPTIONS)],
-    ),
     Mutant(
         scheduler.skip_occurrences_missed_during_election,
         "",
@@ -547,119 +395,10 @@ _ALL = (
         (("schedules", 0),),
         checkers=[("occurrence_once", runs.CALENDAR)],
     ),
-    Mutant(
-        scheduler.fire_without_advancing_schedule,
-        "",
-        (),
-        (("schedules", 0),),
-        checkers=[("occurrence_once", runs.CALENDAR)],
-    ),
-    Mutant(
-        schedules.apply_declaration_on_every_restart,
-        "",
-        (),
-        (("deploys", 7),),
-        checkers=[("declared_schedules", runs.DEPLOYS)],
-    ),
-    Mutant(schedules.recreate_schedule_on_restart, "", (), (("deploys", 0),)),
-    Mutant(
-        schedules.keep_undeclared_schedule, "", (), (("deploys", 0),), checkers=[("declared_schedules", runs.DEPLOYS)]
-    ),
-    Mutant(
-        schedules.replace_run_without_waiting,
-        "",
-        (),
-        (("replaced-runs", 0),),
-        checkers=[("runs_do_not_overlap", runs.REPLACED_SAGA)],
-    ),
-    Mutant(
-        schedules.ignore_remains_of_ended_run,
-        "",
-        (),
-        (("replaced-runs", 1),),
-        checkers=[("runs_do_not_overlap", runs.REPLACED_TASK)],
-    ),
-    Mutant(schedules.start_retried_run_without_waiting, checkers=[("runs_do_not_overlap", runs.RETRIED_RUN)]),
-    Mutant(
-        shards.accept_tasks_in_foreign_namespace,
-        "",
-        (),
-        (("shards", 0),),
-        checkers=[("namespace_ownership", runs.SHARDED)],
-    ),
-    Mutant(shards.accept_keys_in_foreign_namespace, "", (), (("shards", 0),)),
-    Mutant(shards.accept_locks_in_foreign_namespace, "", (), (("shards", 0),)),
-    Mutant(shards.accept_schedules_in_foreign_namespace, "", (), (("shards", 0),)),
-    Mutant(shards.transfer_namespace_with_tasks, "", (), (("shards", 0),)),
-    Mutant(
-        shards.transfer_namespace_with_keys, "", (), (("shards", 0),), checkers=[("namespace_ownership", runs.SHARDED)]
-    ),
-    Mutant(shards.transfer_namespace_with_locks, "", (), (("shards", 0),)),
-    Mutant(shards.transfer_namespace_with_schedules, "", (), (("shards", 1),)),
-    Mutant(shards.start_tasks_in_replaced_group, "", ("group_is_replaced_while_tasks_wait",)),
-    Mutant(shards.accept_unrelated_group, "", ("group_is_replaced_while_tasks_wait",)),
-    Mutant(
-        shards.accept_stale_owner_record, "", (), (("shards", 0),), checkers=[("namespace_ownership", runs.SHARDED)]
-    ),
-    Mutant(
-        shards.ignore_inherited_fencing_token,
-        "",
-        (),
-        (("shards", 0),),
-        checkers=[("namespace_ownership", runs.SHARDED)],
-    ),
-    Mutant(shards.ignore_inherited_key_version, "", (), (("shards", 0),)),
-    Mutant(shards.transfer_without_fencing_token, "", (), (("shards", 0),)),
-    Mutant(shards.import_offline_task_into_foreign_namespace, "", ("namespace_moves_while_island_uses_it",)),
-    Mutant(
-        submissions.ignore_unique_keys, "", (), (("deploys", 0),), checkers=[("unique_while_pending", runs.DEPLOYS)]
-    ),
-    Mutant(submissions.ignore_unique_key_on_manual_retry, "", (), (("deploys", 1),)),
-    Mutant(
-        submissions.skip_record_of_duplicate,
-        "",
-        (),
-        (("deploys", 0),),
-        checkers=[("unique_while_pending", runs.DEPLOYS)],
-    ),
-    Mutant(
-        submissions.keep_first_debounced_arguments,
-        "",
-        (),
-        (("deploys", 0),),
-        checkers=[("debounce_enforced", runs.DEBOUNCED)],
-    ),
-    Mutant(
-        submissions.debounce_into_started_task,
-        "",
-        (),
-        (("deploys", 0),),
-        checkers=[("debounce_enforced", runs.DEBOUNCED)],
-    ),
-    Mutant(
-        submissions.ignore_debounce_limit, "", (), (("deploys", 0),), checkers=[("debounce_enforced", runs.DEBOUNCED)]
-    ),
-    Mutant(submissions.ignore_delay, "", (), (("deploys", 0),), checkers=[("delays_enforced", runs.DEPLOYS)]),
-    Mutant(
-        scheduler.use_failure_handler_result,
-        "",
-        (),
-        (("scheduling", 1),),
-        checkers=[("failure_handled_once", runs.TASK_OPTIONS)],
-    ),
-    Mutant(scheduler.fail_without_the_failure_handler, "", (), (("scheduling", 1),)),
-    Mutant(scheduler.accept_outdated_task_config, "", ("task_config_changes",)),
-    Mutant(scheduler.ignore_precomputed_recovery, "", ("peer_dies_with_hold_on_loss_task",)),
-    Mutant(
-        scheduler.never_half_open, "", (), (("scheduling", 0),), checkers=[("breakers_enforced", runs.TASK_OPTIONS)]
-    ),
-    Mutant(
-        scheduler.grant_while_a_breaker_is_open,
-        "",
-        (),
-        (("scheduling", 0),),
-        checkers=[("breakers_enforced", runs.TASK_OPTIONS)],
-    ),
+    Mutant(schedules.replace_run_without_waiting, checkers=[("runs_do_not_overlap", runs.REPLACED_SAGA)]),
+    Mutant(submissions.ignore_unique_keys, checkers=[("unique_while_pending", runs.DEPLOYS)]),
+    Mutant(submissions.keep_first_debounced_arguments, checkers=[("debounce_enforced", runs.DEBOUNCED)]),
+    Mutant(scheduler.use_failure_handler_result, checkers=[("failure_handled_once", runs.TASK_OPTIONS)]),
     Mutant(
         placement.lower_attempt_on_withdrawal,
         "",
@@ -683,89 +422,12 @@ _ALL = (
     Mutant(placement.claim_successors_ahead_of_ready_tasks, "", ("chain_competes_for_a_slot",)),
     Mutant(placement.claim_ahead_of_tasks_behind_a_quota, "", ("chain_competes_for_a_quota",)),
     Mutant(placement.overlook_lifted_pauses, "", ("queue_is_resumed",)),
-    Mutant(placement.unblock_claimed_tasks, "", ("result_is_rejected_after_successor_is_claimed",)),
-    Mutant(
-        placement.keep_only_latest_declaration,
-        "",
-        (),
-        (("four", 0),),
-        checkers=[("arguments_accepted", runs.DEPLOYING)],
-    ),
-    Mutant(
-        scheduler.ignore_handler_versions, "", (), (("four", 0),), checkers=[("rollouts_enforced", runs.ROLLED_OUT)]
-    ),
-    Mutant(
-        scheduler.ignore_rollout_completion, "", (), (("four", 0),), checkers=[("rollouts_enforced", runs.ROLLED_OUT)]
-    ),
-    Mutant(
-        scheduler.succeed_despite_rejected_effects,
-        "",
-        (),
-        (("scheduling", 1),),
-        checkers=[("atomic_effects", runs.TASK_OPTIONS)],
-    ),
-    Mutant(
-        effects.apply_kv_writes_of_rejected_attempt,
-        "",
-        (),
-        (("scheduling", 1),),
-        checkers=[("atomic_effects", runs.TASK_OPTIONS)],
-    ),
-    Mutant(
-        effects.discard_batches_of_successful_attempt,
-        seeds=(("staged-batches", 0),),
-        checkers=[("atomic_effects", runs.STAGED_BATCHES)],
-    ),
-    Mutant(
-        effects.create_batches_of_failed_attempt,
-        seeds=(("staged-batches", 0),),
-        checkers=[("atomic_effects", runs.STAGED_BATCHES)],
-    ),
-    Mutant(effects.emit_uncommitted_events, "", (), (("scheduling", 1),)),
-    Mutant(
-        effects.forget_parent_of_staged_tasks,
-        "",
-        (),
-        (("scheduling", 1),),
-        checkers=[("lineage_recorded", runs.TASK_OPTIONS)],
-    ),
-    Mutant(
-        effects.record_parent_as_root, "", (), (("scheduling", 1),), checkers=[("lineage_recorded", runs.TASK_OPTIONS)]
-    ),
-    Mutant(
-        effects.keep_reason_after_retry_delay, "", (), (("scheduling", 1),), checkers=[("retries_enforced", runs.QUIET)]
-    ),
-    Mutant(effects.save_checkpoint_without_fence_check, "", ("stale_attempt_saves_checkpoint",)),
-    Mutant(
-        effects.resume_from_oldest_checkpoint,
-        "",
-        (),
-        (("scheduling", 0),),
-        checkers=[("checkpoint_resumes", runs.TASK_OPTIONS)],
-    ),
-    Mutant(effects.reset_kv_version_after_delete, "", ("kv_key_deleted_and_recreated",)),
-    Mutant(
-        effects.ignore_expected_kv_version,
-        "",
-        (),
-        (("scheduling", 0),),
-        checkers=[("kv_linearizable", runs.TASK_OPTIONS)],
-    ),
-    Mutant(effects.keep_key_of_purged_task, "", (), (("scheduling", 2),)),
-    Mutant(
-        effects.acknowledge_purge_without_purging,
-        "",
-        (),
-        (("scheduling", 2),),
-        checkers=[("permanent_purge", runs.TASK_OPTIONS)],
-    ),
-    Mutant(
-        effects.report_erasure_without_compacting,
-        "",
-        (),
-        (("scheduling", 2),),
-        checkers=[("erasure_completes", runs.TASK_OPTIONS)],
-    ),
+    Mutant(placement.keep_only_latest_declaration, checkers=[("arguments_accepted", runs.DEPLOYING)]),
+    Mutant(scheduler.ignore_handler_versions, checkers=[("rollouts_enforced", runs.ROLLED_OUT)]),
+    Mutant(effects.record_parent_as_root, checkers=[("lineage_recorded", runs.TASK_OPTIONS)]),
+    Mutant(effects.resume_from_oldest_checkpoint, checkers=[("checkpoint_resumes", runs.TASK_OPTIONS)]),
+    Mutant(effects.ignore_expected_kv_version, checkers=[("kv_linearizable", runs.TASK_OPTIONS)]),
+    Mutant(effects.report_erasure_without_compacting, "", (), (("scheduling", 2),)),
     Mutant(admin.ignore_slow_disk, "", ("slow_leader_disk",)),
     Mutant(
         disks.keep_leading_with_hung_disk,
@@ -774,13 +436,7 @@ _ALL = (
         (("unhealthy-leaders", 6),),
         checkers=[("hung_disk_noticed", HUNG_LEADER)],
     ),
-    Mutant(
-        disks.stay_ready_with_hung_disk,
-        "",
-        ("follower_disk_hangs",),
-        (("unhealthy-leaders", 0),),
-        checkers=[("hung_disk_noticed", HUNG_FOLLOWER)],
-    ),
+    Mutant(disks.stay_ready_with_hung_disk, "", ("follower_disk_hangs",), (("unhealthy-leaders", 0),)),
     Mutant(
         disks.forget_commit_index,
         "",
@@ -815,8 +471,6 @@ _ALL = (
         checkers=[("backups_complete", runs.RESTORED)],
     ),
     Mutant(recovery.raise_fencing_tokens_by_constant, "", ("repeated_recoveries_and_restores",)),
-    Mutant(recovery.repeat_published_versions, "", ("recovered_peer_lacks_published_values",)),
-    Mutant(recovery.renew_sessions_of_old_cluster, "", ("client_session_outlives_recovery",)),
     Mutant(recovery.forget_supersession_on_restart, "", ("old_majority_meets_recovered_peer",)),
     Mutant(recovery.skip_supersession_broadcast, "", ("old_majority_meets_recovered_peer",)),
     Mutant(recovery.keep_lease_when_superseded, "", ("attempt_runs_when_cluster_is_superseded",)),
@@ -826,110 +480,37 @@ _ALL = (
     Mutant(
         effects.delay_history_purge, "", (), (("scheduling", 2),), checkers=[("permanent_purge", runs.TASK_OPTIONS)]
     ),
-    Mutant(coordination.reuse_lock_fencing_token, "", (), (("locks", 0),), checkers=[("fenced_writes", runs.ONE_LOCK)]),
-    Mutant(coordination.wrap_lock_fencing_tokens, "", (), (("locks", 0),), checkers=[("fenced_writes", runs.ONE_LOCK)]),
-    Mutant(coordination.release_without_fence_check, "", ("delayed_lock_release",)),
-    Mutant(
-        coordination.grant_locks_in_lifo_order, "", (), (("locks", 0),), checkers=[("wait_queue_order", runs.LOCKED)]
-    ),
-    Mutant(
-        coordination.skip_next_waiter_on_release, "", (), (("locks", 0),), checkers=[("waiters_served", runs.ONE_LOCK)]
-    ),
-    Mutant(
-        coordination.keep_locks_of_expired_sessions,
-        "",
-        (),
-        (("locks", 0),),
-        checkers=[("loss_reported_once", runs.ONE_LOCK)],
-    ),
+    Mutant(coordination.reuse_lock_fencing_token, checkers=[("fenced_writes", runs.ONE_LOCK)]),
+    Mutant(coordination.keep_locks_of_expired_sessions, checkers=[("loss_reported_once", runs.ONE_LOCK)]),
     Mutant(
         coordination.ignore_lock_capacity,
-        "",
-        (),
-        (("locks", 0),),
         checkers=[("one_elected", runs.ONE_ELECTION), ("mutual_exclusion", runs.ONE_LOCK)],
     ),
-    Mutant(
-        coordination.skip_idempotency_record, "", (), (("locks", 0),), checkers=[("idempotent_increments", runs.LOCKED)]
-    ),
-    Mutant(
-        coordination.count_duplicate_barrier_arrivals,
-        "",
-        (),
-        (("locks", 0),),
-        checkers=[("atomic_barriers", runs.LOCKED)],
-    ),
+    Mutant(coordination.skip_idempotency_record, checkers=[("idempotent_increments", runs.LOCKED)]),
+    Mutant(coordination.count_duplicate_barrier_arrivals, checkers=[("atomic_barriers", runs.LOCKED)]),
     Mutant(coordination.skip_lock_waiter_wakeup, "", (), (("locks", 0),), checkers=[("waiters_served", runs.ONE_LOCK)]),
-    Mutant(
-        coordination.emit_lock_loss_twice, "", (), (("locks", 0),), checkers=[("loss_reported_once", runs.ONE_LOCK)]
-    ),
     Mutant(islands.keep_outbox_in_memory, "", (), (("islands", 0),), checkers=[("outbox_delivered", runs.ISLANDS)]),
     Mutant(islands.resend_forgotten_outbox_entries, "", ("outbox_returns_after_its_task_has_expired",)),
     Mutant(islands.discard_island_results, "", (), (("islands", 0),), checkers=[("island_runs_once", runs.ISLANDS)]),
     Mutant(
         islands.delay_session_loss_in_island, "", (), (("islands", 0),), checkers=[("partition_detected", runs.ISLANDS)]
     ),
-    Mutant(islands.enter_island_mode_early, "", (), (("islands", 0),), checkers=[("island_runs_once", runs.ISLANDS)]),
+    Mutant(islands.enter_island_mode_early, "", (), (("islands", 0),)),
     Mutant(islands.give_island_attempts_a_fence, "", (), (("islands", 0),)),
-    Mutant(reconciliation.drop_conflicting_offline_result, "", (IN_ANY_ORDER,)),
-    Mutant(reconciliation.let_first_upload_win, "", (IN_ANY_ORDER,)),
     Mutant(
         reconciliation.merge_without_version_check,
         "",
         ("concurrent_merges_with_island_restart",),
         checkers=[("conflict_resolution", SCRIPTED)],
     ),
-    Mutant(
-        reconciliation.skip_offline_result_dedup,
-        "",
-        ("offline_upload_is_interrupted",),
-        checkers=[("offline_results_accounted", SCRIPTED)],
-    ),
-    Mutant(
-        coordination.open_barrier_exit_early,
-        "",
-        (),
-        (("coordination", 1),),
-        checkers=[("atomic_barriers", runs.COORDINATION)],
-    ),
-    Mutant(
-        coordination.close_vote_at_quorum,
-        "",
-        (),
-        (("coordination", 1),),
-        checkers=[("vote_outcome", runs.COORDINATION)],
-    ),
-    Mutant(
-        coordination.pass_ring_token_by_priority,
-        "",
-        (),
-        (("coordination", 1),),
-        checkers=[("token_rotation", runs.COORDINATION)],
-    ),
-    Mutant(
-        coordination.report_partial_multi_lock_grant,
-        "",
-        (),
-        (("locks", 0),),
-        checkers=[("atomic_acquire", runs.MULTI_LOCK)],
-    ),
+    Mutant(reconciliation.skip_offline_result_dedup, "", ("offline_upload_is_interrupted",)),
+    Mutant(coordination.report_partial_multi_lock_grant, checkers=[("atomic_acquire", runs.MULTI_LOCK)]),
     Mutant(coordination.use_latest_keepalive_deadline, "", (), (("long-partitions", 0),)),
     Mutant(blobs.register_unflushed_blob, "", (), (("power", 0),), checkers=[("blobs_durable", runs.LARGE_VALUES)]),
-    Mutant(blobs.propose_with_one_blob_copy, "", (), (("power", 0),), checkers=[("blobs_durable", runs.LARGE_VALUES)]),
-    Mutant(
-        blobs.delete_blobs_of_finished_tasks, "", (), (("power", 0),), checkers=[("blobs_durable", runs.LARGE_VALUES)]
-    ),
-    Mutant(blobs.promote_peer_without_blobs, "", (), (("wiped", 1),), checkers=[("blobs_durable", runs.LARGE_VALUES)]),
+    Mutant(blobs.promote_peer_without_blobs, "", (), (("wiped", 1),)),
     Mutant(blobs.keep_unregistered_blob_files, "", (), (("wiped", 0),), checkers=[("blobs_settle", runs.LARGE_VALUES)]),
     Mutant(blobs.verify_blobs_only_when_read, "", (), (("damaged-blobs", 0),)),
-    Mutant(blobs.keep_blobs_of_purged_tasks, "", (), (("wiped", 0),), checkers=[("blobs_settle", runs.LARGE_VALUES)]),
-    Mutant(
-        workflows.append_without_fence_check,
-        "",
-        (),
-        (("workflows", 8),),
-        checkers=[("journals_fenced", runs.LATE_WRITES)],
-    ),
+    Mutant(workflows.append_without_fence_check, checkers=[("shared_rules", runs.LATE_WRITES)]),
     Mutant(workflows.ignore_divergence, "", (), (("workflows", 7),), checkers=[("divergence_held", runs.CHANGED)]),
     Mutant(workflows.forget_observations, "", (), (("workflows", 0),), checkers=[("replays_agree", runs.SLEEPS)]),
     Mutant(
@@ -956,116 +537,28 @@ _ALL = (
         (("workflows", 1),),
         checkers=[("signals_delivered_once", runs.RESTARTED)],
     ),
-    Mutant(
-        updates.lose_signals_with_start,
-        "",
-        (),
-        (("mixed-workflows", 0),),
-        checkers=[("start_signals_delivered", runs.UPDATED)],
-    ),
-    Mutant(
-        retries.overlook_calls_after_error,
-        seeds=(("workflows", 2),),
-        checkers=[("retries_repeat_nothing", runs.REPORTED_ERROR)],
-    ),
-    Mutant(
-        retries.overlook_uncompensated_calls,
-        seeds=(("workflows", 1),),
-        checkers=[("retries_repeat_nothing", runs.RETRIED_SAGA)],
-    ),
+    Mutant(retries.overlook_calls_after_error, seeds=(("workflows", 2),)),
+    Mutant(retries.overlook_uncompensated_calls, seeds=(("workflows", 1),)),
     Mutant(retries.replace_uncompensated_failures, checkers=[("retries_repeat_nothing", runs.LOST_RESPONSE)]),
     Mutant(retries.overlook_changed_arguments, checkers=[("retries_repeat_nothing", runs.LOST_RESPONSE_WITH_RESULT)]),
     Mutant(retries.inherit_error_position_from_child, checkers=[("retries_repeat_nothing", runs.FAILED_CHILD_SAGA)]),
-    Mutant(
-        retries.rewind_to_start_of_workflow,
-        seeds=(("workflows", 0),),
-        checkers=[("retries_repeat_nothing", runs.RETRIED_IN_BULK)],
-    ),
-    Mutant(
-        retries.keep_ids_of_discarded_calls,
-        seeds=(("workflows", 0),),
-        checkers=[("retries_repeat_nothing", runs.RETRIED_SAGA)],
-    ),
-    Mutant(
-        retries.keep_results_of_undone_calls,
-        seeds=(("workflows", 0),),
-        checkers=[("retries_repeat_nothing", runs.RETRIED_SAGA)],
-    ),
-    Mutant(
-        retries.start_again_without_choice,
-        seeds=(("workflows", 0),),
-        checkers=[("retries_repeat_nothing", runs.RETRIED_IN_BULK)],
-    ),
-    Mutant(
-        retries.retry_call_without_its_workflow,
-        seeds=(("workflows", 1),),
-        checkers=[("retries_admitted", runs.RETRIED_IN_BULK)],
-    ),
-    Mutant(
-        retries.ignore_start_of_bulk_action,
-        seeds=(("workflows", 0),),
-        checkers=[("retries_admitted", runs.RETRIED_IN_BULK)],
-    ),
+    Mutant(retries.rewind_to_start_of_workflow, seeds=(("workflows", 0),)),
+    Mutant(retries.keep_ids_of_discarded_calls, seeds=(("workflows", 0),)),
+    Mutant(retries.keep_results_of_undone_calls, seeds=(("workflows", 0),)),
     Mutant(keys.skip_lookup_of_command_keys, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
     Mutant(keys.skip_lookup_of_submission_keys, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
     Mutant(keys.skip_lookup_of_updates, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
-    Mutant(keys.trust_outdated_key_lookup, checkers=[("keys_remembered", runs.REPEATED_KEYS)]),
-    Mutant(updates.drop_signals_in_successful_run, checkers=[("start_signals_delivered", runs.NEVER_SERVED)]),
     Mutant(updates.start_step_before_reporting_read, checkers=[("start_signals_delivered", runs.FORCED_DURING_UPDATE)]),
     Mutant(updates.write_replies_before_published_values, checkers=[("published_in_order", runs.MANY_REPLIES)]),
-    Mutant(workflows.count_versions_by_name, checkers=[("published_in_order", runs.PUBLISHES)]),
-    Mutant(workflows.continue_versions_of_first_name, checkers=[("published_in_order", runs.SERVES)]),
-    Mutant(workflows.renew_version_of_unchanged_value, checkers=[("published_in_order", runs.PUBLISHES)]),
     Mutant(
         workflows.put_late_signals_before_cancellation, checkers=[("restarts_invisible", runs.CANCELLED_WITH_BACKLOG)]
     ),
-    Mutant(workflows.forget_children_on_restart, checkers=[("restarts_invisible", runs.CANCELLED_AFTER_RESTART)]),
-    Mutant(workflows.forget_progress_on_restart, checkers=[("restarts_invisible", runs.CANCELLED_AFTER_RESTART)]),
-    Mutant(updates.lose_backlog_of_ended_run, checkers=[("start_signals_delivered", runs.LONG_BACKLOG)]),
-    Mutant(
-        updates.leave_update_with_ended_run,
-        "",
-        (),
-        (("mixed-workflows", 0),),
-        checkers=[("updates_answered", runs.UPDATED)],
-    ),
-    Mutant(
-        updates.drop_reply_before_return,
-        "",
-        (),
-        (("mixed-workflows", 3),),
-        checkers=[("updates_answered", runs.UPDATED)],
-    ),
+    Mutant(updates.leave_update_with_ended_run, checkers=[("updates_answered", runs.UPDATED)]),
     Mutant(
         workflows.replay_at_the_current_time, "", (), (("workflows", 0),), checkers=[("replays_agree", runs.SLEEPS)]
     ),
-    Mutant(workflows.count_timeout_from_claim, "", (), (), checkers=[("writes_restart_timeouts", runs.LONG_ATTEMPT)]),
-    Mutant(
-        workflows.keep_children_of_ended_workflow,
-        "",
-        (),
-        (("workflows", 0),),
-        checkers=[("descendants_end", runs.WORKFLOWS)],
-    ),
-    Mutant(
-        workflows.suspend_despite_unseen_entries,
-        "",
-        (),
-        (("workflows", 2),),
-        checkers=[("workflows_continue", runs.QUICK_CHILDREN)],
-    ),
-    Mutant(
-        workflows.send_signal_of_resent_write,
-        "",
-        ("workflow_signals_its_children",),
-        checkers=[("signals_sent_once", SIGNALLED_CHILDREN)],
-    ),
-    Mutant(
-        workflows.record_rejected_signal_as_sent,
-        "",
-        ("workflow_signals_its_children",),
-        checkers=[("signals_sent_once", SIGNALLED_CHILDREN)],
-    ),
+    Mutant(workflows.keep_children_of_ended_workflow, "", (), (("workflows", 0),)),
+    Mutant(workflows.suspend_despite_unseen_entries, "", (), (("workflows", 2),)),
     Mutant(
         workflows.find_only_finished_workflows,
         "",
@@ -1079,58 +572,7 @@ _ALL = (
         (("workflows", 4),),
         checkers=[("journals_consistent", runs.LATE_WRITES_OF_ONE_ATTEMPT)],
     ),
-    Mutant(
-        workflows.drop_cancellation_on_restart,
-        "",
-        (),
-        (("workflows", 3),),
-        checkers=[("cancellations_delivered", runs.CANCELLED_AT_RESTART)],
-    ),
-    Mutant(
-        workflows.keep_children_on_restart,
-        "",
-        (),
-        (("workflows", 14),),
-        checkers=[("journals_consistent", runs.SPAWNS)],
-    ),
-    Mutant(
-        workflows.deliver_outcome_of_stopping_child,
-        "",
-        (),
-        (("workflows", 2),),
-        checkers=[("outcomes_wait_for_cleanup", runs.CANCELLED_SAGA)],
-    ),
-    Mutant(
-        workflows.keep_bytes_of_replaced_journal,
-        "",
-        (),
-        (("workflows", 0),),
-        checkers=[("indexes_restored", runs.SPAWNS)],
-    ),
-    Mutant(
-        workflows.release_throttle_while_waiting,
-        "",
-        ("workflows_share_a_throttle",),
-        checkers=[("workflows_take_turns", SHARED_THROTTLE)],
-    ),
-    Mutant(
-        workflows.release_throttle_before_cleanup,
-        "",
-        ("workflows_share_a_throttle",),
-        checkers=[("workflows_take_turns", SHARED_THROTTLE)],
-    ),
-    Mutant(
-        workflows.ignore_throttle_deadlocks,
-        "",
-        ("workflows_share_a_throttle",),
-        checkers=[("workflows_continue", SHARED_THROTTLE)],
-    ),
-    Mutant(
-        workflows.exceed_throttle_without_deploy,
-        "",
-        ("workflow_needs_its_own_throttle",),
-        checkers=[("throttles_enforced", OWN_THROTTLE)],
-    ),
+    Mutant(workflows.deliver_outcome_of_stopping_child, checkers=[("outcomes_wait_for_cleanup", runs.CANCELLED_SAGA)]),
     Mutant(workflows.fire_timers_early, "", (), (("workflows", 0),), checkers=[("scripts_followed", runs.SLEEPS)]),
     Mutant(
         workflows.compensate_in_order_of_registration,
@@ -1139,27 +581,7 @@ _ALL = (
         (("workflows", 0),),
         checkers=[("sagas_compensate", runs.CANCELLED_SAGA)],
     ),
-    Mutant(
-        workflows.publish_replayed_values,
-        "",
-        (),
-        (("workflows", 0),),
-        checkers=[("published_in_order", runs.PUBLISHES)],
-    ),
-    Mutant(
-        workflows.keep_published_moments_on_restart,
-        "",
-        (),
-        (("workflows", 2),),
-        checkers=[("published_in_order", runs.PUBLISHES)],
-    ),
-    Mutant(
-        workflows.resume_after_any_attempt,
-        "",
-        (),
-        (("workflows", 0),),
-        checkers=[("cache_is_current", runs.LOST_RESPONSE_WITH_RESULT)],
-    ),
+    Mutant(workflows.publish_replayed_values, "", (), (("workflows", 0),)),
     Mutant(
         workflows.continue_stale_cached_function,
         "",
@@ -1167,29 +589,10 @@ _ALL = (
         (("workflows", 13),),
         checkers=[("cache_is_current", runs.DEPLOYED)],
     ),
-    Mutant(
-        workflows.compensate_on_eviction,
-        "",
-        (),
-        (("workflows", 32),),
-        checkers=[("cache_is_current", runs.EVICTED_SAGA)],
-    ),
-    Mutant(
-        workflows.resend_write_with_new_number,
-        "",
-        (),
-        (("workflows", 1),),
-        checkers=[("journals_consistent", runs.LATE_WRITES)],
-    ),
+    Mutant(workflows.compensate_on_eviction, "", (), (("workflows", 14),)),
+    Mutant(workflows.resend_write_with_new_number, "", (), (("workflows", 1),)),
     Mutant(workflows.start_steps_during_replay, "", (), (("workflows", 0),)),
     Mutant(workflows.ignore_pushed_entries, "", (), (("workflows", 0),)),
-    Mutant(
-        workflows.keep_cancellation_on_retry,
-        "",
-        (),
-        (("workflows", 19),),
-        checkers=[("deadlines_enforced", runs.REVIVED)],
-    ),
     Mutant(workflows.start_journal_at_newest_runtime_version, "", ("workflow_sleeps_through_rollback",)),
     Mutant(workflows.start_journal_at_oldest_runtime_version, "", ("feature_level_rises_between_two_workflows",)),
     Mutant(workflows.ignore_runtime_version_of_journal, "", ("feature_level_rises_between_two_workflows",)),

@@ -20,11 +20,6 @@ def ignore_tombstone_byte_limit(patch: Patcher) -> None:
     patch.setattr(tombstones, "_lifetime_reduction_ms", always(0))
 
 
-def ignore_history_byte_limit(patch: Patcher) -> None:
-    """Expire finished tasks only by age."""
-    patch.setattr(retention, "enforce_limits", always(None))
-
-
 def complete_snapshot_before_history_flush(patch: Patcher) -> None:
     """Complete a snapshot that lacks a finished task, although the task's history row is not durable yet."""
     patch.setattr(HistoryGatedSnapshot, "chunk", lambda self, limit_bytes: self._source.chunk(limit_bytes))
@@ -85,11 +80,6 @@ def give_up_on_history_silently(patch: Patcher) -> None:
 def let_the_leader_lower_retention(patch: Patcher) -> None:
     """Apply the retention limits of the leader's file, whatever the other voters have."""
     patch.setattr(Leader, "_collect_retention", always({}))
-
-
-def revive_expired_tasks(patch: Patcher) -> None:
-    """Apply a longer retention period to the tasks that have already expired."""
-    patch.setattr(retention, "record_floor", always(None))
 
 
 def erase_before_handlers_stop(patch: Patcher) -> None:

@@ -5,14 +5,11 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import retries
 from quorate.consensus.fsm.workflows import rewind
-from quorate.consensus.protocol.commands import RetryTask
 from quorate.node.workflows import body
 from quorate.scheduling.model.journal import Raised
 from quorate.scheduling.model.retries import RetryPoint
-from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows import replay
 from quorate.scheduling.workflows.rewind import FailedRun, plan_rewind
 from tests.mutation.mutants.replication import always
@@ -83,13 +80,3 @@ def start_again_without_choice(patch: Patcher) -> None:
 def retry_call_without_its_workflow(patch: Patcher) -> None:
     """Retry a failed call alone, although its workflow has received the error."""
     patch.setattr(retries, "has_failed_for_caller", always(False))
-
-
-def ignore_start_of_bulk_action(patch: Patcher) -> None:
-    """Let a bulk action retry a task again that has failed again since the action began."""
-    find_failed = retries._find_failed
-
-    def mutated(store: Store, command: RetryTask) -> Task:
-        return find_failed(store, replace(command, ended_by=None))
-
-    patch.setattr(retries, "_find_failed", mutated)

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import Command, Pause, Resume
+from quorate.consensus.protocol.commands import Pause, Resume
 from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.ports import PeerId
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
@@ -141,7 +141,7 @@ def drain_of_leader() -> None:
     long_work = [replace(cluster.new_task(drained), args=b'{"run_s":60.0,"failures":0}') for _ in range(9)]
     cluster.submit(drained, long_work)
     cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 5.0, "the peer runs a task")
-    _call(cluster, other, Pause("peer", drained, "a new disk", drain_ms=3_000))
+    cluster.commit(other, Pause("peer", drained, "a new disk", drain_ms=3_000))
     cluster.run_until(lambda: _peer_state(cluster, other, drained) == "drained", 10.0, f"{drained} is drained")
     require(cluster.leader() != drained, DRAIN_CHECK, f"drained peer {drained} is the leader")
     cluster.world.kill(drained)
@@ -151,7 +151,7 @@ def drain_of_leader() -> None:
         cluster.run(0.25)
         require(cluster.peer(drained).attempts.held == 0, DRAIN_CHECK, f"drained peer {drained} runs a task")
         require(cluster.leader() != drained, DRAIN_CHECK, f"drained peer {drained} is the leader")
-    _call(cluster, other, Resume("peer", drained))
+    cluster.commit(other, Resume("peer", drained))
     cluster.run_until(lambda: _peer_state(cluster, other, drained) == "serving", 5.0, f"{drained} accepts tasks again")
     cluster.submit(drained, [cluster.new_task(drained) for _ in range(50)])
     cluster.run_until(lambda: cluster.peer(drained).attempts.held > 0, 10.0, "the resumed peer runs a task")
@@ -160,11 +160,3 @@ def drain_of_leader() -> None:
 
 def _peer_state(cluster: ScenarioCluster, seen_by: PeerId, peer: PeerId) -> str:
     return next(member.state for member in cluster.peer(seen_by).status().members if member.id == peer)
-
-
-def _call(cluster: ScenarioCluster, via: PeerId, command: Command) -> None:
-    reply, peer = ReplyRecorder(), cluster.peer(via)
-    peer.propose(command, peer.now() + 10.0, reply)
-    cluster.world.wake(via)
-    cluster.run_until(reply.answered, 5.0, "the command is answered")
-    require(reply.done, SETUP, f"the command failed: {reply.outcome}")

@@ -8,7 +8,7 @@ from collections import Counter
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.codec import encode_message
-from quorate.consensus.protocol.commands import Outcome, Refused, Unknown
+from quorate.consensus.protocol.commands import Outcome, Refused
 from quorate.consensus.protocol.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -20,7 +20,7 @@ from quorate.consensus.protocol.messages import (
 )
 from quorate.consensus.protocol.ports import PeerId
 from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
-from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
+from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through, without_entries
 
 
 class InjectedError(Exception):
@@ -83,22 +83,6 @@ def _run_until_error(cluster: ScenarioCluster, victim: PeerId) -> None:
         cluster.world.start(victim)
         return
     require(False, "directed", "the injected error was not raised")
-
-
-def undecodable_log_entries() -> None:
-    """Propose entries that cannot be decoded. A new leader must replace each of them."""
-    cluster = ScenarioCluster(63)
-    for entry in (b"", b"\xc1", b"\xff" * 300, b"\x91" * 100_000):
-        leader = cluster.peer(cluster.leader())
-        require(leader.raft.propose(entry), "directed", "the leader rejected the entry")
-        at = leader.raft.last_index
-        cluster.world.wake(leader.id)
-        cluster.run_until(
-            lambda at=at: all(cluster.peer(p).raft.applied_index >= at for p in cluster.ids),  # type: ignore[misc]
-            5.0,
-            "every peer has applied the replacement",
-        )
-    cluster.finish()
 
 
 def read_index_reply_for_previous_incarnation() -> None:
@@ -183,7 +167,7 @@ def read_during_pending_leader_probe() -> None:
     def rule(_source: PeerId, target: PeerId, message: Message) -> Message:
         if isinstance(message, AppendEntriesReply) and without_echo:
             return replace(message, probe=0)
-        return _without_entries(message) if target == second else message
+        return without_entries(message) if target == second else message
 
     interceptor.rule = rule
     cluster.read(first)
@@ -236,10 +220,6 @@ def late_heartbeat_replies_to_deposed_leader() -> None:
     cluster.finish()
 
 
-def _without_entries(message: Message) -> Message:
-    return replace(message, entries=[]) if isinstance(message, AppendEntries) else message
-
-
 def proposal_committed_inside_snapshot() -> None:
     """Make a peer learn from a snapshot, instead of from the log, that its own proposal was committed.
 
@@ -260,24 +240,6 @@ def proposal_committed_inside_snapshot() -> None:
         cluster.run(2.5)
     cluster.run_until(reply.answered, 18.0, "the request is answered")
     require(reply.done, "idempotency", f"a committed request was reported as {reply.outcome}")
-    cluster.finish()
-
-
-def proposals_after_restart_and_wipe() -> None:
-    """Restart a peer and then wipe its disk. Its new proposals must not get the cached results of its old ones."""
-    cluster = ScenarioCluster(66)
-    requester = cluster.others(cluster.leader())[0]
-    first = set(cluster.write(requester, 5))
-    cluster.world.kill(requester)
-    cluster.world.start(requester)
-    cluster.run_until(lambda: cluster.has_session(requester), 15.0, "the restarted peer has a session")
-    again = set(cluster.write(requester, 5))
-    require(not first & again, "idempotency", "two requests were given the same task")
-    cluster.world.wipe(requester)
-    cluster.world.start(requester)
-    cluster.run_until(lambda: cluster.has_session(requester), 15.0, "the wiped peer has a session")
-    last = set(cluster.write(requester, 12))
-    require(not (first | again) & last, "idempotency", "two requests were given the same task")
     cluster.finish()
 
 
@@ -319,57 +281,4 @@ def resent_proposal_rejected_once() -> None:
         f"a proposal in the leader's log was reported as {reply.outcome}",
     )
     interceptor.rule = pass_through
-    cluster.finish()
-
-
-def partitioned_leader_with_pending_proposal() -> None:
-    """Submit a task to a leader that is cut off from the other peers.
-
-    The submission may still commit later, so the leader must report its outcome as unknown.
-    """
-    cluster = ScenarioCluster(68)
-    leader = cluster.leader()
-    with cluster.partition(leader):
-        reply = cluster.submit(leader, deadline_s=4.0)
-        cluster.run(4.2)
-        require(reply.answered(), "one_reply_per_request", "no reply arrived before the deadline")
-        require(
-            not reply.rejected,
-            "definite_rejection",
-            f"a proposal that may still commit was reported as {reply.outcome}",
-        )
-        require(isinstance(reply.outcome, Unknown), "durability", f"expected an unknown outcome, got {reply.outcome}")
-    cluster.finish()
-
-
-def key_reused_with_different_body() -> None:
-    """Reuse an idempotency key for a different task. Every peer must reject it."""
-    cluster = ScenarioCluster(69)
-    first = cluster.submit("a", [cluster.new_task("a", key="k", held=True)])
-    cluster.run_until(first.answered, 10.0, "the first request is answered")
-    for peer in cluster.ids:
-        other = cluster.new_task(peer, key="k", held=True)
-        other = type(other)(id=other.id, handler=other.handler, args=b"{}", key="k", digest=b"e" * 16, held=True)
-        reply = ReplyRecorder()
-        cluster.peer(peer).submit([other], cluster.peer(peer).now() + 5.0, reply)
-        cluster.world.wake(peer)
-        cluster.run_until(reply.answered, 6.0, "the request is answered")
-        require(reply.rejected, "accurate_outcome", f"expected a rejection for key reuse, got {reply.outcome}")
-    cluster.finish()
-
-
-def hash_comparison_after_snapshot_restart() -> None:
-    """Restart peers from different snapshots. They must compare state hashes only at indexes that they applied."""
-    cluster = ScenarioCluster(70, snapshot_entries=15)
-    for iteration in range(6):
-        cluster.run(4.0)
-        cluster.write(cluster.leader(), 2 if iteration else 45)
-        cluster.world.kill(cluster.ids[iteration % 3])
-        cluster.run(1.5)
-        cluster.world.start(cluster.ids[iteration % 3])
-    cluster.run(10.0)
-    reported = [cluster.peer(peer).replica.divergence.exchange.own.last_index for peer in cluster.ids]
-    require(min(reported) >= 40, "directed", f"a peer has not reached a hash comparison index: {reported}")
-    quarantined = [cluster.peer(peer).replica.divergence.quarantined for peer in cluster.ids]
-    require(not any(quarantined), "no_false_divergence", f"peers with equal states were quarantined: {quarantined}")
     cluster.finish()

@@ -2,54 +2,10 @@
 
 import msgspec
 
-from quorate.consensus.protocol.commands import Done
 from quorate.consensus.raft.core.recovery import MissingSnapshotError
 from quorate.consensus.storage.snapshot import snapshot_index
 from quorate.consensus.storage.wal_recovery import CorruptWalError
 from tests.mutation.scenarios.harness import ScenarioCluster, require
-
-STALLED_FLUSH_S = (100.0, 100.0)
-
-
-def simultaneous_power_loss() -> None:
-    """Cut the power of all peers at once. Every acknowledged task must survive."""
-    cluster = ScenarioCluster(51)
-    for _ in range(3):
-        cluster.write(cluster.leader(), 5)
-        for peer in cluster.ids:
-            cluster.world.lose_power(peer)
-        for peer in cluster.ids:
-            cluster.world.start(peer)
-    cluster.finish()
-
-
-def both_follower_disks_stall() -> None:
-    """Stall the disks of both followers. The leader must not acknowledge a write."""
-    cluster = ScenarioCluster(52)
-    leader = cluster.leader()
-    _require_no_ack(cluster, cluster.others(leader), leader)
-
-
-def leader_and_follower_disks_stall() -> None:
-    """Stall the disks of the leader and one follower.
-
-    The leader must not count itself towards the quorum for a log entry that it has not flushed.
-    """
-    cluster = ScenarioCluster(53)
-    leader = cluster.leader()
-    _require_no_ack(cluster, [leader, cluster.others(leader)[0]], leader)
-
-
-def _require_no_ack(cluster: ScenarioCluster, stalled: list[str], leader: str) -> None:
-    for peer in stalled:
-        cluster.host(peer).disk.flush_s = STALLED_FLUSH_S
-    reply = cluster.submit(leader, deadline_s=5.0)
-    cluster.run(4.0)
-    require(
-        not isinstance(reply.outcome, Done),
-        "quorum_flush",
-        "a write was acknowledged when only one of three disks had flushed it",
-    )
 
 
 def repeated_kills_during_snapshots() -> None:

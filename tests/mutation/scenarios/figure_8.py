@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.messages import AppendEntries, Message
 from tests.mutation.scenarios.harness import ScenarioCluster, require
-from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
+from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through, without_entries
 
 
 def old_term_entry_on_majority() -> None:
@@ -16,13 +16,13 @@ def old_term_entry_on_majority() -> None:
     interceptor = MessageInterceptor(cluster.world)
     first = cluster.leader()
     second, third, *rest = cluster.others(first)
-    interceptor.rule = lambda _source, target, message: message if target == second else _without_entries(message)
+    interceptor.rule = lambda _source, target, message: message if target == second else without_entries(message)
     cluster.abandon(cluster.write_without_waiting(first, 1))
     cluster.run(0.05)
     entry = cluster.peer(second).raft.last_index
     require(cluster.peer(third).raft.last_index < entry, "directed", "the entry is on more than two disks")
 
-    interceptor.rule = lambda _source, _target, message: _without_entries(message)
+    interceptor.rule = lambda _source, _target, message: without_entries(message)
     for peer in (first, second):
         cluster.world.kill(peer)
     rival = cluster.leader()
@@ -36,7 +36,7 @@ def old_term_entry_on_majority() -> None:
 
     holder, bystander = [peer for peer in (third, *rest) if peer != rival]
     interceptor.rule = lambda _source, target, message: (
-        _without_entries(message) if target == bystander else _without_current_term_entries(message)
+        without_entries(message) if target == bystander else _without_current_term_entries(message)
     )
     for peer in (first, second):
         cluster.world.start(peer)
@@ -51,10 +51,6 @@ def old_term_entry_on_majority() -> None:
     cluster.run_until(lambda: cluster.peer(rival).raft.role == "leader", 20.0, "the rival leads again")
     require(not committed, "commit_safety", f"{committed} committed entry {entry}, which was later overwritten")
     cluster.finish()
-
-
-def _without_entries(message: Message) -> Message:
-    return replace(message, entries=[]) if isinstance(message, AppendEntries) else message
 
 
 def _without_current_term_entries(message: Message) -> Message:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 
 from quorate.consensus.peer import Peer
-from quorate.consensus.protocol.commands import Done, Limits, Outcome, Refused
+from quorate.consensus.protocol.commands import Command, Done, Limits, Outcome, Refused
 from quorate.consensus.protocol.config import LeaderConfig
 from quorate.consensus.protocol.levels import OLDEST
 from quorate.consensus.protocol.ports import PeerId
@@ -18,7 +18,6 @@ from quorate.netsim.checkers import ALL_CHECKERS
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, TasksFinish, detect_busy_loop
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
-from quorate.netsim.checkers.workflows import DescendantsEnd, WorkflowsContinue
 from quorate.netsim.runner.play import play
 from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.violation import Violation
@@ -94,7 +93,7 @@ class ScenarioCluster:
         )
 
     def _install_checkers(self) -> None:
-        checkers = [each for each in ALL_CHECKERS if each not in (TasksFinish, WorkflowsContinue, DescendantsEnd)]
+        checkers = [each for each in ALL_CHECKERS if each is not TasksFinish]
         self._checkers = InvariantMonitor(self.world, self.record, checkers)
 
     # --- queries
@@ -170,6 +169,14 @@ class ScenarioCluster:
         self.world.wake(peer_id)
         self.replies.append(reply)
         return reply
+
+    def commit(self, peer_id: PeerId, command: Command) -> None:
+        """Propose a command that must be accepted, and wait until the peer has applied it."""
+        reply, peer = ReplyRecorder(), self.peer(peer_id)
+        peer.propose(command, peer.now() + 5.0, reply)
+        self.world.wake(peer_id)
+        self.run_until(reply.answered, 6.0, "the command is answered")
+        require(reply.done, SETUP, f"{command} was not applied: {reply.outcome}")
 
     def write(self, peer_id: PeerId, count: int = 1) -> list[TaskId]:
         """Submit `count` tasks that stay on hold, one at a time, waiting for each acknowledgement."""

@@ -1,7 +1,7 @@
 """Scenarios for keepalives, session expiry and idle clusters."""
 
 from quorate.consensus.leader.leader import CLOCK_CHECKPOINT_MS
-from quorate.consensus.protocol.commands import Acquire, Command, ForceRelease, OpenClientSession
+from quorate.consensus.protocol.commands import Acquire, ForceRelease, OpenClientSession
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.task import TaskId
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
@@ -10,18 +10,10 @@ SESSION = "program"
 TTL_S = 3.0
 
 
-def _propose(cluster: ScenarioCluster, peer_id: PeerId, command: Command) -> None:
-    reply, peer = ReplyRecorder(), cluster.peer(peer_id)
-    peer.propose(command, peer.now() + 5.0, reply)
-    cluster.world.wake(peer_id)
-    cluster.run_until(reply.answered, 6.0, "the command is answered")
-    require(reply.done, SETUP, f"{command} was not applied: {reply.outcome}")
-
-
 def _hold_lock(cluster: ScenarioCluster, peer_id: PeerId, renew_s: float = TTL_S) -> None:
     """Acquire a lock. By default, its session expires without having been logged as silent."""
-    _propose(cluster, peer_id, OpenClientSession(SESSION, round(TTL_S * 1000), renew_ms=round(renew_s * 1000)))
-    _propose(cluster, peer_id, Acquire("lock", "default", ("door",), SESSION, "", "key"))
+    cluster.commit(peer_id, OpenClientSession(SESSION, round(TTL_S * 1000), renew_ms=round(renew_s * 1000)))
+    cluster.commit(peer_id, Acquire("lock", "default", ("door",), SESSION, "", "key"))
 
 
 def _send_keepalive(cluster: ScenarioCluster, peer_id: PeerId) -> ReplyRecorder:
@@ -139,7 +131,7 @@ def leaders_restart_while_client_is_dead() -> None:
     """Restart the leader again and again while a client is silent. Its session must still expire on time."""
     for restarts, late_s in ((1, 0.1), (5, 3.0)):
         cluster = ScenarioCluster(180)
-        _propose(cluster, cluster.leader(), OpenClientSession(SESSION, 30_000, renew_ms=1_000))
+        cluster.commit(cluster.leader(), OpenClientSession(SESSION, 30_000, renew_ms=1_000))
         opened_at = cluster.world.now
         cluster.run(25.0 - 4.0 * restarts)
         for _ in range(restarts):
@@ -176,7 +168,7 @@ def revoked_holder_keeps_renewing() -> None:
     cluster = ScenarioCluster(182)
     follower = cluster.others(cluster.leader())[0]
     _hold_lock(cluster, follower)
-    _propose(cluster, follower, ForceRelease("lock", "default", "door", 0, "stuck", "ann"))
+    cluster.commit(follower, ForceRelease("lock", "default", "door", 0, "stuck", "ann"))
     coordination = cluster.peer(follower).machine.coordination
     _keep_alive(cluster, follower, 2)
     cluster.run(0.9)
@@ -245,8 +237,8 @@ def only_peer_restarts_during_long_timeout() -> None:
     """Restart the only peer while a timeout is running. The timeout loses at most one checkpoint interval."""
     cluster = ScenarioCluster(179, peers=1)
     leader = cluster.leader()
-    _propose(cluster, leader, OpenClientSession(SESSION, 3_600_000))
-    _propose(cluster, leader, Acquire("lock", "default", ("door",), SESSION, "", "key", hold_ms=3_000_000))
+    cluster.commit(leader, OpenClientSession(SESSION, 3_600_000))
+    cluster.commit(leader, Acquire("lock", "default", ("door",), SESSION, "", "key", hold_ms=3_000_000))
     cluster.run(CLOCK_CHECKPOINT_MS / 1000 + 5.0)
     cluster.world.kill(leader)
     cluster.world.start(leader)

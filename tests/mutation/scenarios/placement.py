@@ -3,8 +3,6 @@
 from collections.abc import Callable
 from unittest.mock import patch
 
-from msgspec.structs import replace
-
 from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace
 from quorate.consensus.protocol.messages import ConfirmClaims
 from quorate.consensus.protocol.ports import PeerId
@@ -162,13 +160,4 @@ def _run_chain_and_other_task(cluster: ScenarioCluster, leader: PeerId) -> None:
     cluster.run_until(lambda: cluster.ended_everywhere(chain[-1].id), 5.0, "the chain ends")
     order = [attempt.attempt.task for attempt in cluster.world.started_attempts]
     require(waiting.id in order[:3], "queue_order", "a chain overtook a task that had been ready for longer")
-    cluster.finish()
-
-
-def result_is_rejected_after_successor_is_claimed() -> None:
-    """Stage an invalid child task, which fails the attempt. The claim for its dependent must fail too."""
-    cluster, leader, _, _ = _cluster(138)
-    first, second = _chain(cluster, leader, 2)
-    cluster.submit(leader, [replace(first, args=b'{"run_s":0.01,"failures":0,"stages":1,"invalid":true}'), second])
-    cluster.run_until(lambda: cluster.ended_everywhere(second.id), PROMPT_S, "the dependent ends")
     cluster.finish()

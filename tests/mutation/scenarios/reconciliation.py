@@ -1,7 +1,5 @@
 """Scenarios for reconciling the work of islands (minority partitions) after they reconnect."""
 
-from collections.abc import Sequence
-
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Done
@@ -13,47 +11,6 @@ from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, req
 
 KEY = "both"
 TASK_COUNT = 60
-
-
-def islands_reconnect_in_either_order() -> None:
-    """Run the same task in two minority partitions. The earlier result must win, whichever side reconnects first."""
-    winners = [_winning_peer(order) for order in ((0, 1), (1, 0))]
-    require(
-        winners[0] == winners[1],
-        "conflict_resolution",
-        f"the winner depends on the reconnection order: {winners[0]} or {winners[1]}",
-    )
-
-
-def _winning_peer(order: Sequence[int]) -> PeerId:
-    """Reconnect the isolated peers in the given order and return the peer whose task result the cluster keeps."""
-    cluster = ScenarioCluster(131, peers=5)
-    islands = cluster.others(cluster.leader())[:2]
-    partitions = [cluster.isolate(peer) for peer in islands]
-    cluster.run(3.0)
-    for peer in islands:
-        _submit_to_outbox(cluster, peer, 1, "keep_first", KEY)
-        cluster.run_until(
-            lambda peer=peer: cluster.peer(peer).island.offline_log.pending_upload > 0,  # type: ignore[misc]
-            5.0,
-            "the island has run the task",
-        )
-    for n in order:
-        cluster.reconnect(partitions[n])
-        cluster.run_until(
-            lambda n=n: not cluster.peer(islands[n]).island.offline_log.episodes,  # type: ignore[misc]
-            20.0,
-            "all offline results are uploaded",
-        )
-    records = cluster.peer(cluster.leader()).machine.reconciliation
-    require(
-        len(records.conflicts()) == 1,
-        "offline_results_accounted",
-        "expected one conflict after two islands ran the same task",
-    )
-    task = _wait_until_ended(cluster, records.conflicts()[0].task)
-    cluster.finish()
-    return task.peer
 
 
 def offline_upload_is_interrupted() -> None:
@@ -86,7 +43,7 @@ def offline_upload_is_interrupted() -> None:
         found = _wait_until_ended(cluster, task)
         require(
             found.peer == island,
-            "offline_results_accounted",
+            "offline_results",
             f"task {task} ran on the island and again on {found.peer}",
         )
     cluster.finish()

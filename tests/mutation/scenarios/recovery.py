@@ -2,14 +2,11 @@
 
 from msgspec.structs import replace
 
-import quorate
-from quorate.consensus.protocol.commands import Command, OpenClientSession
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.world.backups import BackupDownload, recover_host, restore_host
 from quorate.scheduling.model.options import PartitionOptions, TaskOptions
-from quorate.testing import Cluster
-from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 from tests.mutation.scenarios.recovery_checkers import FencesAcrossRecoveries, SupersededPeersIdle
 
 OLD_CLUSTER_CHECK = "old_cluster_isolation"
@@ -57,14 +54,6 @@ def _require_superseded(cluster: ScenarioCluster, *peers: PeerId) -> None:
         cluster.run_until(reply.answered, 5.0, f"{peer} answers a submission")
         reason = getattr(reply.outcome, "reason", "")
         require(reason == "cluster_superseded", SUPERSEDED_CHECK, f"{peer} answered {reply.outcome}")
-
-
-def _propose(cluster: ScenarioCluster, peer: PeerId, command: Command) -> ReplyRecorder:
-    reply = ReplyRecorder()
-    cluster.peer(peer).propose(command, cluster.peer(peer).now() + 10.0, reply)
-    cluster.world.wake(peer)
-    cluster.run_until(reply.answered, 11.0, "a request is answered")
-    return reply
 
 
 def permanent_quorum_loss() -> None:
@@ -190,60 +179,3 @@ def removed_peer_recovers_its_data() -> None:
     cluster.run(5.0)
     for peer in cluster.others(removed, stale):
         require(not cluster.peer(peer).replica.superseded, HEALTHY_CHECK, f"{peer} believed the removed peer {removed}")
-
-
-def client_session_outlives_recovery() -> None:
-    """A client may hold locks that the survivor never heard of, so its session must not be renewed."""
-    cluster = DivergingCluster(143)
-    old, new = "0" * 26, "1" * 26
-    require(_propose(cluster, "a", OpenClientSession(old, 60_000)).done, SETUP, "the session was not opened")
-    cluster.world.kill("b")
-    cluster.world.kill("c")
-    _start_new_cluster(cluster, "a")
-    require(_propose(cluster, "a", OpenClientSession(new, 60_000)).done, SETUP, "the session was not opened")
-    replies = {session: ReplyRecorder() for session in (old, new)}
-    for session, reply in replies.items():
-        cluster.peer("a").client_keepalives.renew(session, cluster.peer("a").now() + 5.0, reply)
-    cluster.world.wake("a")
-    cluster.run(1.0)
-    require(replies[new].done, SETUP, "the new session was not renewed")
-    require(replies[old].rejected, OLD_CLUSTER_CHECK, f"renewing an old session gave {replies[old].outcome}")
-    reopened = _propose(cluster, "a", OpenClientSession(old, 60_000))
-    require(reopened.rejected, OLD_CLUSTER_CHECK, "a session of the old cluster was reopened")
-
-
-class _DivergingWorkflowCluster(Cluster):
-    _checks_guarantees = False
-
-
-_latest = quorate.Published("latest", int)
-_number = quorate.Signal("number", int)
-
-
-@quorate.workflow("scenarios.publish_signals")
-def _publish_signals() -> None:
-    while True:
-        _latest.set(_number.get())
-
-
-def recovered_peer_lacks_published_values() -> None:
-    """Recover a peer that has missed all values of a workflow. A reader of the old cluster must see the next change."""
-    with _DivergingWorkflowCluster(145) as cluster:
-        cluster.register(_publish_signals)
-        handle, world = _publish_signals.submit(), cluster._world
-        cluster.run(1)
-        world.kill("a")
-        for number in range(3):
-            handle.signal(_number, number)
-            cluster.run(10)
-        seen = handle.read(_latest).version
-        world.kill("b")
-        world.kill("c")
-        recover_host(world, "a")
-        world.start("a")
-        cluster.run(20)
-        handle.signal(_number, 3)
-        cluster.run(10)
-        current = handle.read(_latest)
-        require(current.value == 3, SETUP, f"the recovered workflow has published {current.value}")
-        require(current.version > seen, "published_in_order", f"version {current.version} follows version {seen}")

@@ -10,7 +10,7 @@ from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesRepl
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.storage.snapshot import snapshot_index
 from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
-from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor, pass_through
+from tests.mutation.scenarios.interceptor import HeldMessage, MessageInterceptor, pass_through, without_entries
 
 ENTRY_COUNT = 60
 COMMIT_S = 0.0051
@@ -73,7 +73,7 @@ def heartbeat_to_diverged_follower() -> None:
         cluster.world.kill(old_leader)
         cluster.run(3.0)
         cluster.write(cluster.leader(), 20)
-    interceptor.rule = lambda _source, target, message: _without_entries(message) if target == holder else message
+    interceptor.rule = lambda _source, target, message: without_entries(message) if target == holder else message
     cluster.run(3.0)
     interceptor.rule = pass_through
     cluster.finish()
@@ -94,7 +94,7 @@ def diverged_follower_decides_commit() -> None:
         cluster.world.kill(old_leader)
 
         def reach_one_follower(source: PeerId, target: PeerId, message: Message) -> Message:
-            return message if target == cluster.others(old_leader, holder, source)[0] else _without_entries(message)
+            return message if target == cluster.others(old_leader, holder, source)[0] else without_entries(message)
 
         interceptor.rule = reach_one_follower
         cluster.run(3.0)
@@ -104,11 +104,6 @@ def diverged_follower_decides_commit() -> None:
     cluster.run(1.0)
     interceptor.rule = pass_through
     cluster.finish()
-
-
-def _without_entries(message: Message) -> Message:
-    """Strip the entries from an AppendEntries message, as a leader does when too much data is unacknowledged."""
-    return replace(message, entries=[]) if isinstance(message, AppendEntries) else message
 
 
 def redelivered_append_of_matching_entries() -> None:

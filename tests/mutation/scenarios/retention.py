@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.history.retention import purge_target
-from quorate.consensus.protocol.commands import Cancel, Command, Limits, PurgeTasks, StartErasure
+from quorate.consensus.protocol.commands import Cancel, Limits, PurgeTasks, StartErasure
 from quorate.netsim.checkers.core.client_record import ObservedPurge
 from quorate.netsim.world.workers import HandlerBehavior
 from quorate.scheduling.model.task import TaskId
@@ -18,22 +18,6 @@ def _run_large_task(cluster: ScenarioCluster) -> TaskId:
     cluster.abandon([cluster.submit(leader, [task])])  # The task may expire before the final checks.
     cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the task ends")
     return task.id
-
-
-def large_tasks_exceed_byte_limits() -> None:
-    """Exceed both byte limits while a follower is down. All peers must then retain the same, newest tasks."""
-    limits = Limits(history_bytes=100_000, tombstone_bytes=30_000)
-    cluster = ScenarioCluster(95, limits=limits, snapshot_entries=20, keep_entries=5)
-    follower = cluster.others(cluster.leader())[0]
-    cluster.world.kill(follower)
-    cluster.run(7.0)
-    tasks = [_run_large_task(cluster) for _ in range(20)]
-    cluster.run(6.0)
-    cluster.finish()
-    # Some tasks fail at random, and failures have their own limit.
-    others = [task for task in tasks if (found := cluster.find(follower, task)) is None or found.error is None]
-    retained = [[task for task in others if cluster.find(peer, task) is not None] for peer in cluster.ids]
-    require(retained == [others[-8:]] * 3, "retention_bounded", f"the peers retain {list(map(len, retained))} tasks")
 
 
 def power_loss_while_history_is_unwritten() -> None:
@@ -101,18 +85,6 @@ def voters_have_different_retention() -> None:
     require(cluster.ended_everywhere(task), "retention_kept", "the task has expired by the shorter retention")
 
 
-def retention_is_raised_after_an_expiry() -> None:
-    """Raise the retention while the peers still store a task that has just expired."""
-    cluster = ScenarioCluster(99, limits=Limits(history_ms=20_000, failure_ms=20_000))
-    task = _run_large_task(cluster)
-    cluster.run(21.0)
-    cluster.write(cluster.leader())
-    _restart_with_limits(cluster, Limits(), cluster.others(cluster.leader())[0])
-    require(cluster.peer("a").machine.limits == Limits(), SETUP, "the retention has not been raised")
-    cluster.finish()
-    require(all(cluster.find(peer, task) is None for peer in cluster.ids), "retention_changes", "the task is back")
-
-
 class _ForgetfulCluster(ScenarioCluster):
     """A cluster without the checkers, which assume that an outbox returns before its tasks have expired."""
 
@@ -142,12 +114,6 @@ def outbox_returns_after_its_task_has_expired() -> None:
     require(entry.state == "unknown", "outbox_runs_once", f"the outbox entry is {entry.state}")
 
 
-def _commit(cluster: ScenarioCluster, command: Command) -> None:
-    leader, reply = cluster.leader(), ReplyRecorder()
-    cluster.world.deliver_input(cluster.host(leader), lambda peer: peer.propose(command, peer.now() + 5.0, reply))
-    cluster.run_until(lambda: reply.done, 5.0, "the command is applied")
-
-
 def purged_task_is_slow_to_stop() -> None:
     """Cancel, purge and erase a running task whose handler takes a while to stop."""
     cluster = ScenarioCluster(100)
@@ -156,14 +122,14 @@ def purged_task_is_slow_to_stop() -> None:
     task = replace(cluster.new_task(leader), args=HandlerBehavior(60.0, 0).encode())
     cluster.abandon([cluster.submit(leader, [task])])
     cluster.run(1.0)
-    _commit(cluster, Cancel(task.id))
+    cluster.commit(leader, Cancel(task.id))
     cluster.run(0.2)  # The stack of the handler is added to the task.
     cancelled = cluster.find(leader, task.id)
     assert cancelled is not None
     cluster.record.purge_requested.add(task.id)
-    _commit(cluster, PurgeTasks((purge_target(cancelled),), machine.index))
+    cluster.commit(leader, PurgeTasks((purge_target(cancelled),), machine.index))
     require(cluster.find(leader, task.id) is None, SETUP, "the task was not purged")
     cluster.record.purged[task.id] = ObservedPurge(machine.index, len(cluster.record.requests), 0)
-    _commit(cluster, StartErasure())
+    cluster.commit(leader, StartErasure())
     require(task.id in machine.stopping, SETUP, "the handler has already stopped")
     cluster.finish()

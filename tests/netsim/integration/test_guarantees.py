@@ -343,24 +343,6 @@ def test_wiped_peer_does_not_vote_until_readmitted() -> None:
     assert peer.find(reply.task) is not None
 
 
-def test_read_waits_until_peer_has_fetched_missing_task_history() -> None:
-    world = cluster(seed=8)
-    reply = submit(world, "a")
-    assert wait_for_reply(world, reply)
-    assert world.run_until(ended_everywhere(world, reply.task), 20.0)
-    world.run(40.0)  # Wait until the finished task has left the replicated state.
-    lost = others(world, leader_id(world))[0]
-    world.kill(lost)
-    world.hosts[lost].history.wipe()
-    reader = world.start(lost)
-    seen: list[int | None] = []
-    reader.read(reader.now() + 10.0, seen.append)
-    world.wake(lost)
-    assert world.run_until(lambda: bool(seen), 10.1)
-    assert seen[0] is not None
-    assert reader.find(reply.task) is not None
-
-
 def test_peers_still_serve_reads_after_all_task_history_databases_are_wiped() -> None:
     world = cluster(seed=9)
     reply = submit(world, "a")

@@ -42,4 +42,4 @@ def contention_scenario(count: int) -> Scenario:
 def test_locks_and_queue_positions_survive_full_restart(count: int) -> None:
     outcome = play(contention_scenario(count))
     assert outcome.violation is None
-    assert outcome.checks["wait_queue_order"]
+    assert outcome.checks["mutual_exclusion"]

@@ -118,6 +118,14 @@ def test_tokens_and_versions_continue_in_the_new_shard() -> None:
     assert int(north.done(WRITES["keys"])[0]) > int(version)
 
 
+def test_replaced_group_starts_and_accepts_no_tasks() -> None:
+    log = office()
+    log.submit(new(1))
+    log.done(c.RecordOwners((), (c.ShardGroup("office", "recovered", 1),)))
+    assert log.done(c.Claim("a", 1, ((id_of(1), 0),)), "a") == [""]
+    log.rejected(c.Submit((new(2),)), "wrong_shard")
+
+
 def test_extreme_record_leaves_the_state_restorable() -> None:
     log = start("north")
     log.done(c.RecordOwners((c.OwnerRecord("shop", "north", MAX_EPOCH, 0, MAX_TOKEN, MAX_TOKEN),)))
