@@ -77,7 +77,7 @@ class AttemptOutcomes(Rule):
             may_retry = op.retry_ms is not None and (task.is_failing or (retry and task.failures < retry.max))
             default = "retry" if may_retry else outcomes.final_action(task), op.retry_ms or 0
             action, delay_ms = (op.plan.action, op.plan.delay_ms) if op.plan else default
-            return outcomes.fail_attempt(model, task, op.error.type, action, delay_ms)
+            return outcomes.fail_attempt(model, task, op.error, action, delay_ms)
         if isinstance(op, c.SnoozeAttempt) and task.snoozes >= SNOOZES_MAX:
             return outcomes.fail_by_policy(model, task, TaskError("TooManySnoozes", ""))
         if isinstance(op, c.SnoozeAttempt):

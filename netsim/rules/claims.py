@@ -1,7 +1,7 @@
 """The rules for starting a task: what may keep it waiting, and in which order the ready tasks go."""
 
 from collections import Counter, defaultdict
-from itertools import pairwise
+from itertools import islice, pairwise
 
 from msgspec.structs import replace
 
@@ -17,7 +17,13 @@ from quorate.scheduling.model.runtime import EMPTY_RUNTIME
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.model.types import TaskId
 from quorate.scheduling.placement.constraints import satisfies_all
-from quorate.scheduling.policy.priority import FAILURE_PENALTY_MS, MAX_PENALIZED_FAILURES, PROMOTED, PROMOTION_AGE_MS
+from quorate.scheduling.policy.priority import (
+    FAILURE_PENALTY_MS,
+    MAX_PENALIZED_FAILURES,
+    PROMOTED,
+    PROMOTION_AGE_MS,
+    is_promotion_turn,
+)
 
 MAX_COMPARED = 50
 """The order of a longer queue is not checked, which would take too long."""
@@ -35,6 +41,10 @@ def _note_admission(model: Model, task: TaskModel) -> None:
     ):
         task.held_throttle = (record.runtime or EMPTY_RUNTIME).held_throttle
         model.throttle_holders[task.id] = None
+
+
+def _has_deadline(record: Task) -> bool:
+    return bool(record.deadline_ms or (record.runtime or EMPTY_RUNTIME).inherited.latest_ms)
 
 
 def is_deadlocked(model: Model, victim: TaskModel) -> bool:
@@ -111,6 +121,7 @@ class Claims(Rule):
         ready = [task for task in current if task.state is READY]
         for task in ready:
             _note_admission(model, task)
+        was_promoted = any(sort_priority(model.store.tasks.records[task.id]) == PROMOTED for task in ready)
         done = yield {"no_session.peer": session is None or session.incarnation != command.incarnation}
         for (task_id, _), fence in zip(command.tasks, done.value, strict=True):
             if fence:
@@ -122,6 +133,9 @@ class Claims(Rule):
                 fields = {"attempts": task.attempts + 1, "fence": int(fence), "peer": command.peer, "expiry": None}
                 model.expect(task, change("running", RUNNING, timeout_at=timeout_at, **fields))
         self._claimed = [task for task in current if task in ready or task.expected]
+        started = [task for task in current if task.expected]
+        if len(started) == 1 and not was_promoted and is_promotion_turn(model.store.now.fence):
+            self._check_promotion(started[0])
         refused = [task for task in ready if not task.expected]
         yield None
         while self._claimed:
@@ -136,6 +150,21 @@ class Claims(Rule):
                 self._find_obstacle(task, command.peer) or self._is_busy(command.peer) or model.is_due(task.expiry)
             )
             self.require(is_blocked or not is_plain, "the claim of task {} was refused without a reason", task.id)
+
+    def _check_promotion(self, started: TaskModel) -> None:
+        """Check that a start which overtakes a starving task has moved one to the front of the queue."""
+        model, records = self.model, self.model.store.tasks.records
+        queue = [
+            records[task.id]
+            for task in islice(model.live.values(), MAX_COMPARED)
+            if task.state is READY and task is not started and not (task.throttle or task.request.options)
+            if (task.request.namespace, task.request.queue) == (started.request.namespace, started.request.queue)
+            if task.ready_at < model.elapsed - PROMOTION_AGE_MS and not (task.failures or task.awaits_turn)
+            if task.id not in model.stopping and task.current_handler == started.current_handler
+        ]
+        if any(sort_priority(record) < effective_priority(records[started.id]) for record in queue):
+            has_promoted = any(sort_priority(records[task]) == PROMOTED for task in model.live)
+            self.require(has_promoted, "task {} has overtaken a starving task without promoting one", started.id)
 
     def _adopt_throttle(self, task: TaskModel) -> None:
         """Give a task the throttle that its handler has declared since, or that of its failure handler."""
@@ -311,13 +340,16 @@ class Claims(Rule):
             self.require(is_right, "the throttle {} has room, but admits no task", key)
 
     def _check_priorities(self) -> None:
-        """Check that a task inherits no priority from dependents that have ended, or have lost that priority."""
+        """Check that a task inherits no priority or deadline that its unfinished dependents do not have."""
         records = self.model.store.tasks.records
         for task in self.model.live:
             record, dependents = records[task], self.model.dependents.get(task, ())
             if effective_priority(record) > record.priority and len(dependents) <= MAX_COMPARED:
                 highest = max([effective_priority(records[each]) for each in dependents], default=record.priority)
                 self.require(effective_priority(record) <= highest, "task {} has an outdated inherited priority", task)
+            if _has_deadline(record) and not record.deadline_ms and len(dependents) <= MAX_COMPARED:
+                has_source = any(_has_deadline(records[each]) for each in dependents)
+                self.require(has_source, "task {} has inherited a deadline that no dependent has", task)
 
     def _check_order(self, offered: list[Task]) -> None:
         """Check that each queue is sorted by priority, and then by the start of workflows or by the time of waiting."""

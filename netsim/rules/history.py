@@ -98,6 +98,8 @@ class History(Rule):
         self._usage[share] = tasks + isinstance(row, Task), size_bytes + footprint_of(row).size_bytes
         if not isinstance(row, Task):
             return
+        parts = [row.args, row.result or b"", row.timeline, *(row.labels or {}), (row.error and row.error.type) or ""]
+        self.require(footprint_of(row).size_bytes >= sum(map(len, parts)), "row {} is not counted in full", row.end_seq)
         task = model.tasks[row.id]
         if task.row is not None:  # A row never changes, so a stack or a flag needs a new one.
             self._may_delete.add(task.row.end_seq)

@@ -74,6 +74,8 @@ def observe(record: Task) -> dict[str, Any]:
         "expiry": (expiry, limits.expires_at_age > 0) if expiry else None,
         "is_escalated": limits.is_escalated,
         "throttle": record.throttle,
+        "snoozes": runtime.snoozes,
+        "stalled_age": runtime.stalled_age,
     }
 
 
@@ -306,10 +308,9 @@ class TaskLifecycle(Rule):
         if (settings := model.store.namespaces.records.get(record.namespace)) and settings.rate:
             model.tokens[record.namespace] = settings.tokens, settings.filled_elapsed
         task.start = (runtime.delay.until_age, True) if runtime.delay.until_age else (record.not_before_ms, False)
-        task.debounce_limit, task.stalled_age = runtime.delay.limit_age, runtime.stalled_age
+        task.debounce_limit, task.awaits_turn = runtime.delay.limit_age, record.key_turn > 0
         task.awaits_dependencies = record.pending_dependencies > 0
         task.unnoticed_failures = set()
-        task.awaits_turn, task.snoozes = record.key_turn > 0, runtime.snoozes
         task.own_options, task.ready_at = frozenset(runtime.own_options), record.ready_elapsed
         task.is_needed_for_retry = runtime.is_needed_for_retry
         if (attempt := model.store.stopping.records.get(task.id)) and task.id not in model.stopping:

@@ -51,10 +51,11 @@ def fail_from_outside(task: TaskModel, failure: str, error: str, reason: str = "
     return give_up(task, action, error, reason)
 
 
-def fail_attempt(model: Model, task: TaskModel, error: str, action: str, delay_ms: int) -> Change:
+def fail_attempt(model: Model, task: TaskModel, cause: TaskError, action: str, delay_ms: int) -> Change:
     """Apply the decision about a failed attempt. A started workflow survives errors that it has not raised."""
+    error = cause.type
     if task.journal.is_started and not task.is_failing:
-        if error != task.raised_type and (survival := _survive(model, task, error)):
+        if error != task.raised_type and (survival := _survive(model, task, error, cause.traceback)):
             return survival
         if task.raised_type is not None and action == "retry":
             action = final_action(task)
@@ -71,9 +72,9 @@ def _delay(model: Model, kind: str, delay_ms: int, **fields: Any) -> Change:
     return change(kind, SCHEDULED, reason="retrying", wake=(model.store.age + delay_ms, True), **fields)
 
 
-def _survive(model: Model, task: TaskModel, error: str) -> Change | None:
+def _survive(model: Model, task: TaskModel, error: str, stack: str) -> Change | None:
     if error == "TimeoutError" and not task.has_timed_out:
-        return change("suspended", READY, has_timed_out=True, entry=(j.TimedOut, None), ready_at=task.ready_at)
+        return change("suspended", READY, has_timed_out=True, entry=(j.TimedOut, None, stack), ready_at=task.ready_at)
     if error == "ProcessDied" and task.peer_failures + 1 < model.store.bounds.poison_limit:
         return change("handed_back", READY, peer_failures=task.peer_failures + 1)
     if error == "ProcessDied":
@@ -87,7 +88,7 @@ def fail_by_policy(model: Model, task: TaskModel, error: TaskError, *, is_final:
     else:
         delay_ms = next_retry_ms(task.request.retry, task.id, task.failures + 1, error)
     action = final_action(task) if delay_ms is None or is_final else "retry"
-    return fail_attempt(model, task, error.type, action, delay_ms or 0)
+    return fail_attempt(model, task, error, action, delay_ms or 0)
 
 
 def lose_attempt(model: Model, task: TaskModel, *, is_poison: bool) -> Change:

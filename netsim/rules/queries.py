@@ -1,9 +1,17 @@
 """The rules for what peers read from the state machine, to answer a client or to start an attempt."""
 
+from collections import Counter, defaultdict
+
+from quorate.consensus.fsm.tasks import leases
+from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.events import Event, TaskEvent
-from quorate.netsim.rules.model import SUCCEEDED, TaskModel
-from quorate.netsim.rules.rule import Rule
+from quorate.netsim.rules.model import FAILED, READY, RUNNING, SUCCEEDED, Model, TaskModel
+from quorate.netsim.rules.rule import Contract, Rule, contract
+from quorate.scheduling.model.declaration import Declaration, accepts_arguments
+from quorate.scheduling.model.failures import list_skip_causes
+from quorate.scheduling.model.lifecycle import DEPENDENCY_FAILED
 from quorate.scheduling.model.task import Task, UniqueKey
+from quorate.scheduling.model.types import TaskId
 
 
 class Queries(Rule):
@@ -11,16 +19,34 @@ class Queries(Rule):
 
     guarantee = "guarantees 5 and 12"
 
+    def __init__(self, model: Model) -> None:
+        super().__init__(model)
+        self._replaced_types: defaultdict[str, list[tuple[int, Declaration]]] = defaultdict(list)
+        """The earlier declarations of each handler, each with the `seq` of the last task before its replacement."""
+
+    @contract(c.OpenSession)
+    def deploy(self, command: c.OpenSession) -> Contract:
+        store = self.model.store
+        earlier = [store.declaration_of(name) for name in command.info.handlers]
+        yield {}
+        for old in filter(None, earlier):
+            if (new := store.declaration_of(old.name)) and new.types_digest != old.types_digest:
+                self._replaced_types[old.name].append((store.now.seq, old))
+
     def on_event(self, event: Event) -> None:
         if not isinstance(event, TaskEvent):
             return
         task = self.model.tasks[event.task]
         record = self.model.store.tasks.records.get(task.id)
+        if event.kind == "failed" and task.reason.startswith(DEPENDENCY_FAILED) and not task.was_adopted:
+            self._check_skipped(task, event.record)
         if record is None or task.was_adopted or task.is_failing:
             return
         if event.kind == "submitted":
             self._check_origin(task, record)
-        elif event.kind == "running" and task.request.after and not task.has_journal:
+        elif event.kind == "running" and record.types_digest:
+            self._check_expected_types(task, record)
+        if event.kind == "running" and task.request.after and not task.has_journal:
             results = {each.id: each.result for each in self.model.iter_dependencies(task) if each.state is SUCCEEDED}
             is_right = self.model.machine.results_for(record) == results
             self.require(is_right, "task {} does not receive the results of its dependencies", task.id)
@@ -36,8 +62,37 @@ class Queries(Rule):
         if declared and (declared.is_workflow or model.find_caller(task)) and not task.journal.inbox:
             self.require(record.types_digest == declared.types_digest, "task {} lacks its handler's types", task.id)
 
+    def _check_expected_types(self, task: TaskModel, record: Task) -> None:
+        """A workflow may have written a call's arguments for any types that the handler has had since its start."""
+        root = task
+        while caller := self.model.find_caller(root):
+            root = caller
+        replaced = self._replaced_types[record.handler][-leases.MAX_REPLACED_TYPES :]
+        fitting = [old for seq, old in replaced if seq >= root.seq and accepts_arguments(old, record.args)]
+        is_right = not fitting or self.model.machine.find_expected_types(record) == fitting[0].types_digest
+        self.require(is_right, "a worker cannot tell that a deploy has changed the types of task {}", task.id)
+
+    def _check_skipped(self, task: TaskModel, record: Task) -> None:
+        """A skipped task names the failure in its namespace that has caused this, so that a bulk retry finds it."""
+        cause = self.model.store.find_task(TaskId(task.reason.removeprefix(DEPENDENCY_FAILED)))
+        if cause is not None and cause.state is FAILED:
+            is_named = bool(list_skip_causes(record))
+            self.require(is_named == (cause.namespace == record.namespace), "task {} has the wrong causes", task.id)
+
+    def _check_counts(self) -> None:
+        machine = self.model.machine
+        states = defaultdict[str, Counter[str]](Counter)
+        for task in self.model.live.values():
+            states[task.request.namespace][task.state or ""] += 1
+        self.require(machine.live_namespaces == sorted(states), "the namespaces with tasks are not {}", sorted(states))
+        for name, counts in states.items():
+            shown = machine.live_in(name), machine.ready_in(name), machine.running_in(name)
+            is_right = shown == (counts.total(), counts[READY], counts[RUNNING])
+            self.require(is_right and machine.queues.totals(name, None) == counts, "namespace {} is miscounted", name)
+
     def when_settled(self) -> None:
         model, machine = self.model, self.model.machine
+        self._check_counts()
         for key in {task.unique_key for task in model.live.values() if task.unique_key}:
             self._check_unique_key(key)
         for task in model.live.values():

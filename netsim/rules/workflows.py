@@ -42,6 +42,8 @@ def summarize(event: j.JournalEvent) -> Entry:
         return j.Ended, event.call, event.result, event.error and event.error.type, event.has_completed_calls
     if isinstance(event, j.Released):
         return j.Released, event.skip, event.accept, event.hold
+    if isinstance(event, j.TimedOut):
+        return j.TimedOut, event.call, event.stack
     return type(event), getattr(event, "call", None)
 
 
@@ -304,7 +306,8 @@ class Workflows(Rule):
         named = [
             child
             for child in children
-            if child.parent == task.id and (child.failed_while_awaited or not child.has_ended)
+            if child.parent == task.id
+            and (not child.has_ended or (child.state is FAILED and child.failed_while_awaited))
         ]
         found = [child for child in named if model.store.find_task(child.id) or child.id in command.history]
         plan.reject("stale_lookup", any(child not in found and model.is_retained(child.row) for child in named))

@@ -48,6 +48,9 @@ THEMES: dict[str, tuple[str, ...]] = {
         "command keys", "retry_invalid", "calls", "late",
     ),
     "schedules": ("manage_schedule", "declared schedules", "deploy", "stop_peer", "set_clocks", "calls", "cancel"),
+    "defaults": ("manage_schedule", "set_namespace", "retry policy", "configure", "deploy", "types", "calls", "labels"),
+    "fairness": ("queues", "tenant", "priority", "twin", "set_namespace", "restore", "batches", "pause", "deadline"),
+    "cleanups": ("signal", "cancel", "restarts", "calls", "cancelled calls", "throttle", "total timeout", "waiting"),
     "resumption": ("checkpoints", "choose_checkpoint", "manage_schedule", "configure", "staged batches", "late"),
     "anything": (),
 }  # fmt: skip

@@ -41,7 +41,7 @@ def _declare(fuzzer: Fuzzer, declaration: Declaration) -> Declaration:
         queue="declared" if maybe("queues", 0.4, 0.4) else None,
         labels={"tier": "1"} if maybe("labels", 0.4, 0.3) else {},
         options=None if options == TaskOptions() else options,
-        types_digest=b"2" * maybe("types"),
+        types_digest=fuzzer.rng.choice((b"1", b"2")) * fuzzer.has("types"),
         compensates=declaration.name == "undo" and maybe("compensation"),
     )
 
@@ -136,7 +136,8 @@ def _interrupt(fuzzer: Fuzzer, task: Task) -> c.OutcomeOp | None:
     if fuzzer.maybe("requeue", 0.1):
         return c.Requeue("draining", fuzzer.rng.choice((0, 2)))
     if fuzzer.maybe("worker faults", 0.15):
-        error = TaskError(fuzzer.rng.choice(("TimeoutError", "TimeoutError", "ProcessDied", "UnknownHandler")), "")
+        kind = fuzzer.rng.choice(("TimeoutError", "TimeoutError", "ProcessDied", "UnknownHandler"))
+        error = TaskError(kind, "", traceback="stack")
         return c.SetError(error, 400 if task.retry else None)
     return None
 
