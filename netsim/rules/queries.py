@@ -75,7 +75,7 @@ class Queries(Rule):
     def _check_skipped(self, task: TaskModel, record: Task) -> None:
         """A skipped task names the failure in its namespace that has caused this, so that a bulk retry finds it."""
         cause = self.model.store.find_task(TaskId(task.reason.removeprefix(DEPENDENCY_FAILED)))
-        if cause is not None and cause.state is FAILED:
+        if cause is not None and cause.state is FAILED and not task.was_retried:  # A retry keeps its earlier causes.
             is_named = bool(list_skip_causes(record))
             self.require(is_named == (cause.namespace == record.namespace), "task {} has the wrong causes", task.id)
 
