@@ -27,7 +27,7 @@ DIRECTORIES = (
     "deploy",
 )
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(page for name in DIRECTORIES for page in (ROOT / name).rglob("*.md"))])
-REQUIREMENT_COUNTS = {"A": 9, "B": 15, "C": 13, "D": 4, "E": 13, "F": 19, "G": 14}
+REQUIREMENT_COUNTS = {"A": 9, "B": 15, "C": 13, "D": 4, "E": 13, "F": 19, "G": 17}
 
 FEATURE_ROW = re.compile(r"^\| ([A-G]\d+) \| (.*) \| (.*) \| (.*) \| (.*) \|$", re.MULTILINE)
 SOURCE_REFERENCE = re.compile(rf"`((?:{'|'.join(DIRECTORIES)})/[\w./-]+)(?:::(\w+))?`")
