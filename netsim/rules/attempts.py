@@ -101,6 +101,8 @@ class AttemptOutcomes(Rule):
         yield {"stale_fence": task is None}
         assert task is not None
         self.model.expect(task, change("withdrawn", READY, attempts=task.attempts - 1))
+        shown = self.model.store.tasks.records[task.id].attempt
+        self.require(shown == task.attempts, "the attempt number of task {} has decreased", task.id)
 
     @contract(c.ReportStop)
     def report_stop(self, command: c.ReportStop) -> Contract:

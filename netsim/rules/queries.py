@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from quorate.consensus.fsm.tasks import leases
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.events import Event, TaskEvent
-from quorate.netsim.rules.model import FAILED, READY, RUNNING, SUCCEEDED, Model, TaskModel
+from quorate.netsim.rules.model import FAILED, HELD, READY, RUNNING, SUCCEEDED, Model, TaskModel
 from quorate.netsim.rules.rule import Contract, Rule, contract
 from quorate.scheduling.model.declaration import Declaration, accepts_arguments
 from quorate.scheduling.model.failures import list_skip_causes
@@ -93,6 +93,12 @@ class Queries(Rule):
     def when_settled(self) -> None:
         model, machine = self.model, self.model.machine
         self._check_counts()
+        held = [task for task in model.live.values() if task.state is HELD and task.reason]
+        for reason in {task.reason for task in held}:
+            expected = {task.id for task in held if task.reason == reason}
+            self.require(
+                set(machine.list_held(reason)) == expected, "the tasks held as {} are not {}", reason, expected
+            )
         for key in {task.unique_key for task in model.live.values() if task.unique_key}:
             self._check_unique_key(key)
         for task in model.live.values():

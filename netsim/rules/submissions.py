@@ -347,6 +347,8 @@ class Submissions(Rule):
             # If it turns out to be invalid, it is created without its options and fails at once.
             task.is_adopted = event.record.error is not None and event.record.error.type == "StagedRefused"
             self.require(task.is_adopted or not (is_used or holders), "the staged task {} is a duplicate", new.id)
+            is_linked = task.is_adopted or bool(event.record.after) >= bool(new.after)
+            self.require(is_linked, "the staged task {} has lost its dependencies", new.id)
         elif event.kind == "debounced" and task:
             task.is_adopted = any(unique_key_of(new) == task.unique_key for new, _ in self._committed.values())
 

@@ -57,6 +57,7 @@ SMALL_CONSTANTS: dict[str, tuple[float, tuple[int, ...]]] = {
     "reconciliation.episodes.MAX_EPISODES": (0.2, (2,)),
     "records.coordination.MAX_PER_ATTEMPT": (0.3, (1, 2)),
     "records.core.PURGED_BLOCK_SIZE": (0.25, (8,)),
+    "records.sorted_index.MAX_HEAD_SIZE": (0.25, (2,)),
     "resources.blobs.ERASURE_UPLOAD_MS": (0.7, (500,)),
     "resources.blobs.UPLOAD_MS": (0.7, (2_000,)),
     "resources.builds.MAX_UNUSED_BUILDS": (0.5, (1,)),
@@ -190,6 +191,8 @@ def drain(fuzzer: Fuzzer) -> None:
     assert not machine.tasks, f"some tasks never end: {[(task.id, task.state) for task in machine.tasks.values()]}"
     with shrunk({"housekeeping.BUDGET": 1_000}):
         fuzzer.commit(Entry(commands=islands.list_settlements(fuzzer)))
+        has_rows = any(share.blocks for share in machine.history_shares.values())
+        assert machine.next_due()[0] is not None or not has_rows, "an idle cluster never expires its history"
         for _ in range(3):
             fuzzer.commit(Entry(40 * DAY_MS))
     left = [name for name, table in machine._store.tables.items() if table.records and name not in PERMANENT_TABLES]
