@@ -28,8 +28,9 @@ class History(Rule):
         """The rows whose retention period has ended under any limits that have applied."""
         self._gone: set[int] = set()
         self._evicted: set[ShareId] = set()
-        self._usage: dict[ShareId, tuple[int, int]] = {}
-        """The tasks and the bytes of each share after the previous step, and with the rows of the current one."""
+        self._usage = Counter[tuple[ShareId, str]]()
+        """The `tasks` and the `size_bytes` of each share after the previous step. `_added` has the current step's."""
+        self._added = Counter[tuple[ShareId, str]]()
         self._expiries: list[EarlyExpiry] = []
         """The reports of the current log entry that have been checked."""
         self._countdown = 0
@@ -60,7 +61,10 @@ class History(Rule):
             if not any(expiry is each for each in self._expiries):
                 self._check_eviction(expiry)
         self._expiries = list(output.expired_early)
-        self._usage = {key: (each.tasks, each.size_bytes) for key, each in model.machine.history_shares.items()}
+        self._usage.clear()
+        self._added.clear()
+        for key, share in model.machine.history_shares.items():
+            self._usage[key, "tasks"], self._usage[key, "size_bytes"] = share.tasks, share.size_bytes
         for end_seq in output.purged:
             if end_seq not in model.deleted:
                 is_asked = end_seq in self._may_delete or model.is_reconciling or model.may_evict_blobs
@@ -78,14 +82,16 @@ class History(Rule):
         self._evicted.add(key)
         if expiry.limit == "blob_bytes":
             return
-        counts_tasks = expiry.limit == "history_rows"
-        before = {share: usage[not counts_tasks] for share, usage in self._usage.items() if share[0] == key[0]}
+        measure = "tasks" if expiry.limit == "history_rows" else "size_bytes"
+        pool = {share: each for share, each in self.model.machine.history_shares.items() if share[0] == key[0]}
+        shares = {share for share, _ in (*self._usage, *self._added) if share[0] == key[0]}
+        # The step has added rows before or after the eviction, so a share's usage at that moment has only bounds.
+        highest = {share: self._usage[share, measure] + self._added[share, measure] for share in shares}
         limit = getattr(self.model.store.bounds, expiry.limit)
-        self.require(sum(before.values()) > limit, "rows have expired early within the limit {}", expiry.limit)
-        for share in self.model.machine.history_shares.values():
-            if share.id in before and self._usage[share.id] <= (share.tasks, share.size_bytes):
-                is_fair = before[share.id] <= before[key]
-                self.require(is_fair, "namespace {} has lost rows before the larger {}", key[1], share.namespace)
+        self.require(sum(highest.values()) > limit, "rows have expired early within the limit {}", expiry.limit)
+        for share, record in pool.items():
+            is_fair = min(self._usage[share, measure], getattr(record, measure)) <= highest[key]
+            self.require(is_fair, "namespace {} has lost rows before the larger {}", key[1], record.namespace)
 
     def _expect_deletion(self, task: TaskModel) -> None:
         if task.row is not None:
@@ -94,8 +100,8 @@ class History(Rule):
     def _add(self, row: HistoryRow) -> None:
         model = self.model
         model.rows[row.end_seq] = row
-        tasks, size_bytes = self._usage.get(share := (row.is_failure, row.namespace), (0, 0))
-        self._usage[share] = tasks + isinstance(row, Task), size_bytes + footprint_of(row).size_bytes
+        self._added[(row.is_failure, row.namespace), "tasks"] += isinstance(row, Task)
+        self._added[(row.is_failure, row.namespace), "size_bytes"] += footprint_of(row).size_bytes
         if not isinstance(row, Task):
             return
         parts = [row.args, row.result or b"", row.timeline, *(row.labels or {}), (row.error and row.error.type) or ""]

@@ -38,7 +38,7 @@ REQUEST_FIELDS = (
 """The fields that a task has in common with its submission."""
 NOTICES = frozenset({"escalated", "prioritized", "cancel_requested", "restoring", "event", "checkpoint_rejected"})
 """The events that leave the state of a task as it is."""
-RETURNS = frozenset({"running", "requeued", "handed_back", "withdrawn", "unquarantined"})
+RETURNS = frozenset({"running", "requeued", "handed_back", "withdrawn", "quarantined", "unquarantined"})
 """The events with which a task keeps its place in the queue."""
 REASON_CHARS = 200
 
