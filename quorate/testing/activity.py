@@ -74,13 +74,14 @@ class ActivityLog:
 
     def record(self, kind: str, context: Context | None, **details: str) -> Fields:
         """Add an event of a task, a step or the test, and return its fields so that the caller can complete them."""
+        events = self._world.trace.events
+        count = len(events)
         if isinstance(context, VirtualContext):
             self._world.record(kind, context.run.peer, task=context.task, fence=context.assignment.fence)
             details |= {"call": context.call_id, "step": "" if context.origin is None else context.handler}
         else:
             self._world.record(kind, task="")
-        event = self._world.trace.events[-1]
-        fields = event.fields if event.kind == kind else {}  # A full trace stores no more events.
+        fields = events[-1].fields if len(events) > count else {}  # The trace may be full, or may store no events.
         fields.update(details)
         return fields
 
