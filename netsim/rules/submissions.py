@@ -71,6 +71,8 @@ class Plan(Struct):
         use = self.keys.get(key)
         if use is None and (use := model.keys.get(key)):
             known = model.store.tasks.keys.get(key) or find_key_use(model.store, *key)
+            if known and not isinstance(known, str) and model.tasks[use.task].was_adopted:
+                use = KeyUse(known.id, known.digest)  # A peer without a quorum has accepted the key a second time.
             if not known:
                 # The proposer would have found this use, unless its search of the history was too early.
                 task = model.tasks[use.task]
@@ -333,7 +335,9 @@ class Submissions(Rule):
         if not isinstance(event, TaskEvent):
             return
         model = self.model
-        if event.state != "running":
+        if event.kind == "succeeded" and model.is_reconciling:  # An offline result can end an attempt that is current.
+            self._committed |= {new.id: (new, event.task) for new in self._staged.get(event.task, {}).values()}
+        if event.state != "running" or event.kind == "reconciled":
             self._staged.pop(event.task, None)
         task = model.tasks.get(event.task)
         if task and task.expected:

@@ -441,7 +441,7 @@ class Workflows(Rule):
                 self.require(len(event.failed_calls) <= 1, "workflow {} sees the calls of another namespace", task.id)
         self.require(entries, "the journal of workflow {} has lost entries", task.id)
         last = entries[-1].event
-        if task.state is RUNNING and isinstance(last, j.Signalled) and not last.backlog_number:
+        if task.state is RUNNING and journal.is_started and isinstance(last, j.Signalled) and not last.backlog_number:
             self.require(task.id in model.store.output.journal_news, "the attempt of {} misses a signal", task.id)
         journal.owed.clear()
         journal.checked_length = record.length

@@ -205,7 +205,9 @@ def _help_tasks(fuzzer: Fuzzer, turn: int) -> None:
     fuzzer.rng.seed(turn)
     for task in machine.tasks.values():
         record = machine.workflows.get(task.id)
-        if is_held(task):
+        if task.reason == "needs_intervention" and turn > 200:
+            commands.append(c.Cancel(task.id, force=True))  # It waits for its caller's throttle after each release.
+        elif is_held(task):
             commands.append(c.MakeReady(task.id))
         elif task.state is State.BLOCKED and record and not (task.pending_dependencies or any(record.awaited_children)):
             commands.append(c.SendSignal(task.id, "go", b"0"))
