@@ -170,6 +170,7 @@ class Rollouts(Rule):
             return
         before = {task: self._read(task) for task, _ in command.tasks if task in model.live}
         done = yield {}
+        yield {}  # The claim itself can pass a task whose dependency has just failed to its failure handler.
         for task in [model.live[task] for (task, _), fence in zip(command.tasks, done.value, strict=True) if fence]:
             (pinned, old), (_, new) = before[task.id], self._read(task.id)
             covering = [each for each in model.machine.rollouts.values() if self._covers(each, task)]
