@@ -30,9 +30,13 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
     reports, and restarts the attempt's timeout.
     """
     record = runs.start(store, task)
+    advanced = False
     for event in command.records:
+        # A workflow fails if it times out twice without advancing in between (see `runs.survive`). Every replay can
+        # write a `Tick` or `Raised` again, so those do not show that it has advanced.
+        advanced = advanced or not isinstance(event, Tick | Raised)
         if type(event) is Ended:  # A call that the workflow ends itself, such as a step, has run on its own peer.
-            runs.append_record(store, record, replace(event, peer=task.peer[:TEXT_MAX]))
+            journals.append(store, record, replace(event, peer=task.peer[:TEXT_MAX]))
             continue
         runs.append_record(store, record, event)
         if isinstance(event, Called):
@@ -43,9 +47,6 @@ def append_records(store: Store, task: Task, command: AppendJournal) -> Workflow
             runtime = runtime_of(task)
             runtime.summary = replace(runtime.summary, failed_calls=event.failed_calls)
     record.next_number = min(command.number + 1, MAX_APPEND_NUMBER)
-    # A workflow fails if it times out twice without advancing in between (see `runs.survive`). Every replay can write a
-    # `Tick` or `Raised` again, so those do not show that it has advanced.
-    advanced = any(not isinstance(event, Tick | Raised) for event in command.records)
     runs.record_status(store, task, record, command.status, advanced=advanced)
     timers.restart_attempt_timeout(store, task, command.step_timeout_ms)
     return record
