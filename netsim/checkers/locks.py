@@ -217,12 +217,6 @@ class SessionsSurviveOutage(LedgerChecker):
 
     def read(self, entry: LedgerEntry) -> None:
         self._silent.update(entry.silent)
-        for logged in entry.commands:
-            command = read_command(logged.command) if isinstance(logged, IdempotentCommand) else logged
-            if isinstance(command, OpenClientSession):
-                self._ttls[command.id] = command.ttl_ms
-            elif isinstance(command, RenewClientSessions):
-                self._silent.difference_update(command.ids)
         for event in entry.events:
             if isinstance(event, ClientSessionEvent) and event.kind == "expired" and event.session not in self._silent:
                 age_ms = entry.elapsed - entry.renewed
@@ -231,3 +225,10 @@ class SessionsSurviveOutage(LedgerChecker):
                         f"expires session {event.session} only {age_ms} ms after a new leader took over, although a "
                         "leader change must renew every session for its full TTL"
                     )
+        # An entry expires sessions before it applies its commands, so a renewal in the same entry comes too late.
+        for logged in entry.commands:
+            command = read_command(logged.command) if isinstance(logged, IdempotentCommand) else logged
+            if isinstance(command, OpenClientSession):
+                self._ttls[command.id] = command.ttl_ms
+            elif isinstance(command, RenewClientSessions):
+                self._silent.difference_update(command.ids)
