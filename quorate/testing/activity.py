@@ -5,6 +5,7 @@ Invariant: arguments and results are not part of the run's digest, because they 
 
 import dis
 import functools
+import re
 import reprlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -21,7 +22,10 @@ EFFECT_OPCODES = ("CALL", "STORE_ATTR", "STORE_DEREF", "STORE_GLOBAL", "STORE_SL
 """The prefixes of the instructions with which a function can change something outside itself."""
 
 _values = reprlib.Repr()
-_values.maxstring = _values.maxother = VALUE_CHARS
+_values.maxstring = VALUE_CHARS
+# Two calls often differ only in one field of a request, such as its idempotency key.
+_values.maxdict = 16
+_values.maxother = 4 * VALUE_CHARS
 
 Fields = dict[str, str | int | float]
 
@@ -88,6 +92,16 @@ class ActivityLog:
 
 def format_value(value: object) -> str:
     return _values.repr(value)
+
+
+def name_fake(function: object) -> str:
+    """Return the name of a function, or the path of a mock, such as `bank.charge`."""
+    if isinstance(function, functools.partial):
+        return name_fake(function.func)
+    if hasattr(function, "__qualname__"):
+        return str(function.__qualname__).rpartition("<locals>.")[2]
+    mock_name = re.search(r"^<\w+ name='(.+?)'", repr(function))
+    return mock_name[1] if mock_name else type(function).__name__
 
 
 def format_call(name: str, args: Sequence[object], kwargs: Mapping[str, object]) -> str:

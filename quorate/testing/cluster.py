@@ -544,7 +544,7 @@ class Cluster(SimulatedClient):
         propagate to the caller. The transcript shows the call, and `crash_everywhere` crashes before and after it.
 
         Args:
-            function: The fake to call.
+            function: The fake to call. If it is async, await the result. It must not wait for time or I/O.
             *args: Positional arguments for it.
             **kwargs: Keyword arguments for it.
 

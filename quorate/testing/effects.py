@@ -7,17 +7,18 @@ Invariants:
 """
 
 import difflib
+import inspect
 import threading
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple, ParamSpec, TypeVar, cast
 
 from quorate.errors import QuorateError
 from quorate.netsim.world.world import World
 from quorate.node.handlers.context import current_or_none
-from quorate.testing.activity import ActivityLog, format_call, format_value
+from quorate.testing.activity import ActivityLog, format_call, format_value, name_fake
 from quorate.testing.attempt import VirtualContext
 from quorate.testing.crashes import CrashPoints, calling_line
 from quorate.testing.lockstep import WrongThreadError
@@ -74,6 +75,29 @@ class MissingEffectWarning(UserWarning):
     """The side effect named in a `cluster.when` call never occurred, so the action registered for it did not run."""
 
 
+class _Finished(NamedTuple):
+    """The result of an async fake. It becomes a coroutine only if its caller survives to await it."""
+
+    value: object
+
+    async def wait(self) -> object:
+        return self.value
+
+
+def _run_coroutine(coroutine: Coroutine[Any, Any, R], name: str) -> R:
+    """Run an async fake to its end without an event loop."""
+    try:
+        while coroutine.send(None) is None:  # `asyncio.sleep(0)` yields None.
+            pass
+    except StopIteration as end:
+        return cast(R, end.value)
+    except RuntimeError as error:
+        if "no running event loop" not in str(error):
+            raise
+    coroutine.close()
+    raise TypeError(f"the async fake {name} must not wait for time or I/O; set `cluster.latency` to make it slow")
+
+
 class ExternalSystems:
     """Simulates calls from handlers to external services, and records their side effects."""
 
@@ -119,23 +143,29 @@ class ExternalSystems:
 
     def call_fake(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Like `call`, but also record a handler's call, with its arguments and its outcome, for the transcript."""
-        name = getattr(function, "__qualname__", "call").rpartition("<locals>.")[2]
+        name = name_fake(function)
         line = calling_line()
 
         def run() -> R:
             if self._current_caller is None:
                 return function(*args, **kwargs)
             call = f"{format_call(name, args, kwargs)} at {line}"
+            if self._current_caller.run.is_dead:
+                call += ", sent before its peer died,"
             fields = self._activity.record("call", self._current_caller, what=call)
             try:
-                result = function(*args, **kwargs)
+                result = value = function(*args, **kwargs)
+                # The effect of an async fake must take place now, or the crash point after it would precede it.
+                if inspect.iscoroutine(result):
+                    value = _run_coroutine(result, name)
             except Exception as error:
                 fields["what"] = f"{call} raises {format_value(error)}"
                 raise
-            fields["what"] = f"{call} returns {format_value(result)}"
-            return result
+            fields["what"] = f"{call} returns {format_value(value)}"
+            return cast(R, _Finished(value)) if inspect.iscoroutine(result) else result
 
-        return self.call(name, run)
+        result = self.call(name, run)
+        return cast(R, result.wait()) if isinstance(result, _Finished) else result
 
     def effect(self, name: str, data: Mapping[str, Any]) -> None:
         """Record a side effect, such as a payment, and run the callbacks that `cluster.when` registered for it."""

@@ -1,7 +1,11 @@
 """Tests for the transcript of a simulated test."""
 
+import asyncio
 import re
 import uuid
+from unittest import mock
+
+import pytest
 
 import quorate
 from quorate.netsim.scenario.trace import TraceEvent
@@ -51,3 +55,19 @@ def test_excerpt_of_long_run_shows_both_runs_of_a_step_and_the_crash(cluster: Cl
     story = ['starts step t.charge {"cents":999}', call, "left out", "crash point 3", "repeats step t.charge", call]
     assert re.search(".*".join([*story, "step t.charge returns null"]), excerpt, re.DOTALL), excerpt
     assert excerpt.count("\n") < LINES_MAX + 10
+
+
+@pytest.mark.quorate(crash_everywhere=True)
+def test_async_fake_takes_effect_between_its_crash_points(cluster: Cluster) -> None:
+    bank = mock.AsyncMock(name="bank", **{"charge.return_value": "paid"})
+
+    @quorate.task("t.pay")
+    async def pay() -> object:
+        with pytest.raises(TypeError, match="the async fake sleep must not wait"):
+            await cluster.call_external(asyncio.sleep, 1)
+        return await cluster.call_external(bank.charge, dict.fromkeys("abcde", 1))
+
+    cluster.register(pay)
+    assert cluster.run(pay) == "paid"
+    calls = re.findall(r"bank.charge\(.*'e': 1}\) at .* returns 'paid'", cluster.transcript())
+    assert len(calls) == bank.charge.await_count > 0
