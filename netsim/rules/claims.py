@@ -88,6 +88,8 @@ class Claims(Rule):
         self._pauses: set[tuple[str, str]] = set()
         self._claimed: list[TaskModel] = []
         """The ready tasks of the current claim that have yet to adopt a declared throttle, in order."""
+        self._unready: list[TaskModel] = []
+        """The other tasks of the current claim, which it can make ready without starting them."""
         self._limits: dict[tuple[str, str], Throttle] = {}
         """The limits of each throttle, which the most recently accepted task has set."""
         self._starts: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
@@ -137,13 +139,13 @@ class Claims(Rule):
         if len(started) == 1 and not was_promoted and is_promotion_turn(model.store.now.fence):
             self._check_promotion(started[0])
         refused = [task for task in ready if not task.expected]
+        self._unready = [task for task in current if task not in self._claimed]
         yield None
+        self._unready = []
         while self._claimed:
             self._adopt_throttle(self._claimed.pop(0))
-        for task in [task for task in current if task not in ready and task.state is READY]:
-            record = model.store.tasks.records[task.id]
-            if record.throttle != task.throttle:  # It may have become ready after its claim in the command.
-                self._adopt_throttle(task)
+        for task in [task for task in current if task not in ready]:
+            self._adopt_if_claimed(task)
         for task in refused:
             is_plain = not (task.queued_throttle or command.versions or self._has_other_obstacles())
             is_blocked = (
@@ -165,6 +167,11 @@ class Claims(Rule):
         if any(sort_priority(record) < effective_priority(records[started.id]) for record in queue):
             has_promoted = any(sort_priority(records[task]) == PROMOTED for task in model.live)
             self.require(has_promoted, "task {} has overtaken a starving task without promoting one", started.id)
+
+    def _adopt_if_claimed(self, task: TaskModel) -> None:
+        """Adopt the throttle unless the task has become ready only after its turn in the claim."""
+        if task.state is READY and self.model.store.tasks.records[task.id].throttle != task.throttle:
+            self._adopt_throttle(task)
 
     def _adopt_throttle(self, task: TaskModel) -> None:
         """Give a task the throttle that its handler has declared since, or that of its failure handler."""
@@ -247,6 +254,8 @@ class Claims(Rule):
         model, task = self.model, self.model.tasks[event.task]
         while event.kind == "running" and task in self._claimed:
             self._adopt_throttle(self._claimed.pop(0))
+        if event.kind == "failing" and task in self._unready:
+            self._adopt_if_claimed(task)
         key = task.request.namespace, task.throttle.key if task.throttle else ""
         if event.kind in ("submitted", "retried", "debounced"):
             self._set_limits(task)
@@ -365,7 +374,11 @@ class Claims(Rule):
         for record in offered:
             has_waited = self.model.live[record.id].ready_at < self.model.elapsed - PROMOTION_AGE_MS
             is_early = sort_priority(record) == PROMOTED and not has_waited and not priority_offset_of(record)
-            self.require(not is_early, "task {} was promoted without waiting", record.id)
+            self.require(not is_early or self._may_have_had_boost(record), "task {} was promoted too early", record.id)
+
+    def _may_have_had_boost(self, record: Task) -> bool:
+        """Return whether a deadline or a dependent can have added to the time that a task has waited."""
+        return bool(record.deadline_ms) or any(record.id in each.request.after for each in self.model.tasks.values())
 
     def _has_own_place(self, record: Task) -> bool:
         """Return whether a workflow, a plugin, a deadline or a dependent may move a task within its priority."""

@@ -209,7 +209,8 @@ class Signals(Rule):
 
     def _settle(self, task: TaskModel, signals: Iterable[Signal], state: str, reply: bytes = b"") -> None:
         for update in [signal.update for signal in signals if signal.update and signal.update.row is None]:
-            update.row = self.model.next_row(task.request.namespace)
+            # This step may already have added the row.
+            update.row = replace(self.model.next_row(task.request.namespace), end_seq=self._read_rows + 1)
             self._settled[update.key, state, reply] += 1 + (update.first_run.id != task.id)
 
     def on_event(self, event: Event) -> None:
@@ -268,13 +269,13 @@ class Signals(Rule):
         model = self.model
         if self._settled or model.store.output.settled_updates:
             self._check_settled_updates()
+        self._read_rows = model.store.now.end_seq
         for task in model.changed:
             if task in model.live:
                 self._scan(model.live[task])
 
     def _check_settled_updates(self) -> None:
         rows = [row for row in self.model.store.output.archived if row.end_seq > self._read_rows]
-        self._read_rows = self.model.store.now.end_seq
         records = [read_update(row) for row in rows if row.name.startswith("u")]
         actual = Counter([(record.key, str(record.state), record.result) for record in records if record])
         self.require(actual == self._settled, "the updates {} were settled instead of {}", actual, self._settled)
