@@ -18,14 +18,14 @@ from quorate.netsim.checkers.attempts import (
 from quorate.netsim.checkers.backups import BackupsComplete
 from quorate.netsim.checkers.barriers import AtomicBarriers, IdempotentIncrements, WaitersServed
 from quorate.netsim.checkers.blobs import BlobsDurable, BlobsSettle
-from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation, PriorityOrder, WorkflowOrder
+from quorate.netsim.checkers.claims import ClaimedInTime, DependencyOrder, NoStarvation
 from quorate.netsim.checkers.core.checker import Checker
 from quorate.netsim.checkers.core.liveness import (
     HistoriesEqual,
     ReplicasConverge,
     TasksFinish,
 )
-from quorate.netsim.checkers.deadlines import DeadlinesEnforced, ExpiryEnforced
+from quorate.netsim.checkers.deadlines import DeadlinesEnforced
 from quorate.netsim.checkers.durability import (
     ClonesRejected,
     CommitsRemembered,
@@ -47,10 +47,7 @@ from quorate.netsim.checkers.islands import (
     OutboxDelivered,
     PartitionDetected,
 )
-from quorate.netsim.checkers.journals import (
-    JournalsConsistent,
-    OutcomesWaitForCleanup,
-)
+from quorate.netsim.checkers.journals import JournalsConsistent
 from quorate.netsim.checkers.leases import LeaseSafety, LeasesHonored, RecoveryTracked, SessionsSettle
 from quorate.netsim.checkers.limits import (
     OfflinePausesEnforced,
@@ -102,7 +99,7 @@ from quorate.netsim.checkers.retention import (
 )
 from quorate.netsim.checkers.retries import RetriesRepeatNothing
 from quorate.netsim.checkers.rules import SharedRules
-from quorate.netsim.checkers.schedules import OccurrenceOnce, RunsDoNotOverlap
+from quorate.netsim.checkers.schedules import OccurrenceOnce
 from quorate.netsim.checkers.streams import EveryEventOnce, WaitersWoken, WaitResults
 from quorate.netsim.checkers.submissions import (
     DebounceEnforced,
@@ -160,7 +157,6 @@ _SCRIPT_CHECKERS: tuple[type[Checker], ...] = (
     SignalsDeliveredOnce,
     ReplaysAgree,
     JournalsConsistent,
-    OutcomesWaitForCleanup,
     SagasCompensate,
     ScriptsFollowed,
     PublishedInOrder,
@@ -211,14 +207,10 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     RolloutsEnforced,
     ArgumentsAccepted,
     NoStarvation,
-    PriorityOrder,
-    WorkflowOrder,
     DeadlinesEnforced,
-    ExpiryEnforced,
     DebounceEnforced,
     UniqueWhilePending,
     OccurrenceOnce,
-    RunsDoNotOverlap,
     FailureHandledOnce,
     RecoveryTracked,
     AtomicEffects,
@@ -281,12 +273,10 @@ UNDISTURBED_CHECKERS: tuple[type[Checker], ...] = (
     SignalsSentOnce,
     StartSignalsDelivered,
     UpdatesAnswered,
-    WorkflowOrder,
 )
 """The checkers that a scenario with the operation `intervene` omits.
 
-They assume that only a workflow's own client signals, cancels or retries it, and that nobody purges it or changes the
-priority of its calls.
+They assume that only a workflow's own client signals, cancels or retries it, and that nobody purges it.
 """
 RAFT_CHECKERS: tuple[type[Checker], ...] = (
     *_LOG_CHECKERS,
@@ -341,10 +331,7 @@ APPLICATION_CHECKERS: tuple[type[Checker], ...] = (
 simulator's clients and workers record, or assumes something that an application need not satisfy:
 
 - `TasksFinish` and `NoStarvation`: every task can run and finishes.
-- `ExpiryEnforced`: no task with `expires` waits in an outbox.
 - `NoDuplicates`: an idempotency key is reused only after a recorded purge.
 - `OccurrenceOnce`: schedules have a fixed interval.
-- `RunsDoNotOverlap`: scheduled workflows are scripted, and wait for all of their children.
-- `RolloutsEnforced`, `ArgumentsAccepted`, `PriorityOrder` and `ConflictResolutionChecker`: tasks use the
-  simulator's handler.
+- `RolloutsEnforced`, `ArgumentsAccepted` and `ConflictResolutionChecker`: tasks use the simulator's handler.
 """

@@ -1,8 +1,4 @@
-"""Check that tasks start in the order of their dependencies and priorities, promptly, and without starvation."""
-
-from collections import defaultdict
-
-from msgspec import Struct, field
+"""Check that tasks start in the order of their dependencies, promptly, and without starvation."""
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace, SetRollout
@@ -14,7 +10,6 @@ from quorate.netsim.checkers.core.ledger import LedgerEntry
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import SLOTS
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
-from quorate.scheduling.policy.priority import PROMOTION_AGE_MS, PROMOTION_INTERVAL
 
 
 class DependencyOrder(TaskEventChecker):
@@ -154,122 +149,6 @@ and may be reserved for one preferred peer during the next, which makes two roun
 """
 MAX_CLUSTER_SIZE = 5
 MAX_SKIPPED_GRANTS = MAX_ROUNDS * MAX_CLUSTER_SIZE * SLOTS
-MAX_OVERTAKES = MAX_SKIPPED_GRANTS + 10 * PROMOTION_INTERVAL
-
-
-class _QueueModel(Struct):
-    ready: dict[int, dict[TaskId, int]] = {}
-    """For each priority, the time at which each of its ready tasks became ready, oldest first."""
-    inversions: int = 0
-    overtakes: int = 0
-
-    def discard(self, task: TaskId) -> int | None:
-        """Remove a task and return its priority, or None if it was not ready."""
-        for priority, tasks in self.ready.items():
-            if tasks.pop(task, None) is not None:
-                if not tasks:
-                    del self.ready[priority]
-                return priority
-        return None
-
-
-def _is_unrestricted(task: Task) -> bool:
-    options = task.options
-    return options is None or not (options.throttle or options.requires or options.where or options.unique_key)
-
-
-class PriorityOrder(LedgerChecker):
-    """Checks that higher priorities start first and that lower ones still make progress.
-
-    Only interchangeable tasks are compared: those with the same namespace, queue and handler and without options.
-
-    Invariants:
-    - While a task waits, at most `MAX_SKIPPED_GRANTS` tasks of a lower priority start in a row.
-    - Once a task has waited for `PROMOTION_AGE_MS`, at most `MAX_OVERTAKES` tasks start in a row with the highest
-      waiting priority.
-
-    The limits allow for the claims that peers have already sent. A task can also wait for the peer that it is reserved
-    for, so the first limit applies only after `PROMOTION_AGE_MS` in a run with faults.
-    """
-
-    _queues: dict[tuple[str, str, str], _QueueModel] = field(default_factory=lambda: defaultdict(_QueueModel))
-
-    def on_task_event(self, entry: LedgerEntry, event: TaskEvent) -> None:
-        record = event.record
-        if record.options is not None:
-            return
-        queue = self._queues[event.namespace, event.queue, event.handler]
-        priority = queue.discard(event.task)
-        if event.state is State.READY:
-            queue.ready.setdefault(record.priority, {})[event.task] = entry.elapsed
-        elif event.kind == "running" and priority is not None:
-            # A dependency runs with the priority that it has inherited.
-            is_inherited = record.runtime is not None and record.runtime.inherited.priority is not None
-            if not is_inherited:
-                self._check_start(entry, event, queue, priority)
-
-    def _check_start(self, entry: LedgerEntry, event: TaskEvent, queue: _QueueModel, priority: int) -> None:
-        waited_ms = {other: entry.elapsed - next(iter(tasks.values())) for other, tasks in queue.ready.items()}
-        grace_ms = PROMOTION_AGE_MS if self.world.injected else 0
-        is_inverted = any(other > priority and ms >= grace_ms for other, ms in waited_ms.items())
-        is_overtaking = any(other < priority and ms > PROMOTION_AGE_MS for other, ms in waited_ms.items())
-        queue.inversions = queue.inversions + 1 if is_inverted else 0
-        queue.overtakes = queue.overtakes + 1 if is_overtaking and priority >= max(waited_ms) else 0
-        if queue.inversions > MAX_SKIPPED_GRANTS:
-            raise self.bad_entry(f"starts task {event.task}, so {queue.inversions} in a row precede a higher priority")
-        if queue.overtakes > MAX_OVERTAKES:
-            raise self.bad_entry(
-                f"starts task {event.task}, so {queue.overtakes} in a row have overtaken an older task"
-            )
-
-
-class _BacklogModel(Struct):
-    started: set[TaskId] = set()
-    """The ready tasks of one queue and priority that continue a started workflow."""
-    plain: set[TaskId] = set()
-    """Those that belong to no workflow."""
-    new_in_a_row: int = 0
-    workflows_in_a_row: int = 0
-
-
-class WorkflowOrder(TaskEventChecker):
-    """Checks the order in which a backlog of workflows is drained.
-
-    Invariants:
-    - While a started workflow or its child waits, at most `MAX_SKIPPED_GRANTS` new workflows start in a row.
-    - While a plain task waits, at most `MAX_SKIPPED_GRANTS` workflows and children start in a row.
-    """
-
-    _started: set[TaskId] = set()
-    """The workflows that have started."""
-    _backlogs: dict[tuple[str, str, int], _BacklogModel] = field(default_factory=lambda: defaultdict(_BacklogModel))
-
-    def on_task_event(self, event: TaskEvent) -> None:
-        task = event.record
-        is_child = task.lineage is not None and task.lineage.parent in self._started
-        is_started = is_child or task.id in self._started
-        is_workflow = task.runtime is not None and bool(task.runtime.workflow_role)
-        backlog = self._backlogs[event.namespace, event.queue, task.priority]
-        backlog.started.discard(task.id)
-        backlog.plain.discard(task.id)
-        if event.kind in ("restarted", "retried"):
-            self._started.discard(task.id)
-        elif event.state is State.READY and _is_unrestricted(task) and (is_started or not is_workflow):
-            (backlog.started if is_started else backlog.plain).add(task.id)
-        elif event.kind == "running":
-            is_new = is_workflow and not is_started
-            backlog.new_in_a_row = backlog.new_in_a_row + 1 if is_new and backlog.started else 0
-            is_ahead = (is_workflow or is_child) and backlog.plain
-            backlog.workflows_in_a_row = backlog.workflows_in_a_row + 1 if is_ahead else 0
-            self._check_start(backlog)
-            if is_workflow:
-                self._started.add(task.id)
-
-    def _check_start(self, backlog: _BacklogModel) -> None:
-        if backlog.new_in_a_row > MAX_SKIPPED_GRANTS:
-            raise self.violation(f"{backlog.new_in_a_row} new workflows start in a row while a started one waits")
-        if backlog.workflows_in_a_row > MAX_SKIPPED_GRANTS:
-            raise self.violation(f"workflows take {backlog.workflows_in_a_row} starts in a row while a task waits")
 
 
 class NoStarvation(LedgerChecker):

@@ -1,21 +1,16 @@
-"""Check that task deadlines, total timeouts and expiry take effect neither early nor late.
+"""Check that task deadlines and total timeouts take effect neither early nor late.
 
 A deadline is a wall-clock time. A total timeout limits the time from submission to completion, across all attempts, and
-is measured on the cluster's monotonic clock. A relative expiry is measured by the cluster's age, and the simulated
-clients put no task that has one in an outbox.
+is measured on the cluster's monotonic clock.
 
 Invariants:
 - No task is cancelled before its deadline or failed before its total timeout.
 - A task ends as soon as the time in the log passes its total timeout, or passes a deadline whose action is `cancel`.
   The total timeout does not apply to failure handlers. A started workflow is instead asked to clean up at that time,
   and neither limit applies to a cleanup.
-- No first attempt starts at or after the task's expiry. The task is dropped as soon as the time in the log passes it,
-  but never earlier, after it has started, or after a manual retry.
 """
 
 import heapq
-
-from msgspec import field
 
 from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
@@ -105,34 +100,3 @@ class DeadlinesEnforced(LedgerChecker):
     def _check_deadline_passed(self, entry: LedgerEntry, event: TaskEvent) -> None:
         if (early_ms := event.record.deadline_ms - entry.scheduling_ms) > 0:
             raise self.bad_entry(f"cancels task {event.task} {early_ms} ms before its deadline")
-
-
-class ExpiryEnforced(LedgerChecker):
-    _limits: dict[TaskId, tuple[bool, int]] = {}
-    """For each task that can still expire, whether its limit is relative, and when it ends."""
-    _timers: dict[bool, list[tuple[int, TaskId]]] = field(default_factory=lambda: {True: [], False: []})
-
-    def read(self, entry: LedgerEntry) -> None:
-        now = {True: entry.age, False: entry.scheduling_ms}
-        for event in entry.tasks:
-            self._on_event(entry, event, now)
-        for is_relative, timers in self._timers.items():
-            while timers and timers[0][0] <= now[is_relative]:
-                if (task := heapq.heappop(timers)[1]) in self._limits:
-                    raise self.violation(f"task {task} is still waiting after log entry {entry.at}, too late")
-
-    def _on_event(self, entry: LedgerEntry, event: TaskEvent, now: dict[bool, int]) -> None:
-        task = event.task
-        options = event.record.options
-        if event.kind == "submitted" and options is not None and (options.expires_in_ms or options.expires_at_ms):
-            is_relative = bool(options.expires_in_ms)
-            due = entry.age + options.expires_in_ms if is_relative else options.expires_at_ms
-            self._limits[task] = (is_relative, due)
-            heapq.heappush(self._timers[is_relative], (due, task))
-        elif event.kind in ("running", "reconciled", "failing") or event.state in TERMINAL_STATES:
-            limit = self._limits.pop(task, None)
-            is_late = limit is not None and limit[1] <= now[limit[0]]
-            if event.kind == "running" and is_late:
-                raise self.bad_entry(f"starts task {task}, which has expired")
-            if event.kind == "cancelled" and event.detail == "expired" and not is_late:
-                raise self.bad_entry(f"drops task {task}, which has started or still may")

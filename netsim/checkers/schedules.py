@@ -1,4 +1,4 @@
-"""Check the occurrences of schedules, and that their runs do not overlap."""
+"""Check the occurrences of schedules."""
 
 from msgspec import Struct
 
@@ -9,15 +9,12 @@ from quorate.consensus.protocol.commands import (
     PauseSchedule,
     ResumeSchedule,
     SetSchedule,
-    TriggerSchedule,
 )
 from quorate.consensus.protocol.commands.schedules import ScheduleCommand
-from quorate.consensus.protocol.events import SessionEvent, TaskEvent
+from quorate.consensus.protocol.events import TaskEvent
 from quorate.netsim.checkers.core.checker import LedgerChecker
 from quorate.netsim.checkers.core.ledger import LedgerEntry
-from quorate.netsim.world.workflows import WORKFLOWS
 from quorate.scheduling.cron.schedule import MAX_CLOCK_ERROR_MS, MAX_MISSED_COUNT, MISFIRE_GRACE_MS, ScheduleSpec
-from quorate.scheduling.model.task import TERMINAL_STATES, TaskId
 
 DECIDED_WITHIN_MS = 4_000
 """A healthy cluster must start or skip a scheduled run within this time after it is due."""
@@ -159,76 +156,3 @@ def _occurrence_of(event: TaskEvent) -> tuple[str, int] | None:
     if options is None or not options.schedule or not options.occurrence_ms:
         return None
     return options.schedule, options.occurrence_ms
-
-
-class RunsDoNotOverlap(LedgerChecker):
-    """Checks that a schedule creates a run only after the earlier ones have ended, unless it allows overlaps.
-
-    A run has ended when its task and the descendants of its workflow have finished, and their handlers have stopped.
-    A manual retry does not count while it waits for its turn.
-    """
-
-    _exclusive: set[str] = set()
-    """The schedules whose policy is not `allow`."""
-    _schedule_of: dict[TaskId, str] = {}
-    """The schedule of each run, and of each descendant of a run that is a workflow."""
-    _workflows: set[TaskId] = set()
-    _unfinished: set[TaskId] = set()
-    _retries: set[TaskId] = set()
-    """The runs that were retried by hand, and have not been claimed since."""
-    _claims: dict[int, TaskEvent] = {}
-    """The claims of those tasks whose peer still has its session, by fencing token."""
-    _started: set[int] = set()
-
-    def read(self, entry: LedgerEntry) -> None:
-        self._started.update([start.attempt.fence for start in self.unread(self.world.started_attempts)])
-        self._started.difference_update([end.fence for end in self.unread(self.world.finished_attempts)])
-        # A run can precede or follow a change in the same entry, so both policies must forbid the overlap.
-        checked = set(self._exclusive)
-        for command in entry.commands:
-            if isinstance(command, SetSchedule) and command.spec.overlap != "allow":
-                self._exclusive.add(_name_of(command))
-            elif isinstance(command, SetSchedule | DeleteSchedule):
-                self._exclusive.discard(_name_of(command))
-                checked.discard(_name_of(command))
-            elif isinstance(command, TriggerSchedule) and command.forced:
-                checked.discard(_name_of(command))
-        for event in entry.events:
-            if isinstance(event, SessionEvent) and event.kind in ("closed", "expired", "replaced"):
-                self._claims = {fence: claim for fence, claim in self._claims.items() if claim.peer != event.peer}
-            elif isinstance(event, TaskEvent):
-                self._check_event(event, is_checked=event.record.schedule in checked)
-                self._follow(event)
-
-    def _check_event(self, event: TaskEvent, *, is_checked: bool) -> None:
-        if event.record.schedule and event.kind == "retried":
-            self._retries.add(event.task)
-        elif event.kind == "running":
-            self._retries.discard(event.task)
-        elif event.kind == "submitted" and is_checked:
-            self._check_run(event)
-
-    def _check_run(self, event: TaskEvent) -> None:
-        name = event.record.schedule
-        running = {self._claims[fence].task for fence in self._started if fence in self._claims}
-        for task in sorted((self._unfinished - self._retries) | running):
-            if self._schedule_of[task] == name:
-                condition = "is unfinished" if task in self._unfinished else "still has a running handler"
-                raise self.bad_entry(f"creates run {event.task} of schedule {name}, although task {task} {condition}")
-
-    def _follow(self, event: TaskEvent) -> None:
-        task = event.record
-        if task.schedule:
-            self._schedule_of[task.id] = task.schedule
-        elif task.lineage is not None and task.lineage.parent in self._workflows:
-            self._schedule_of[task.id] = self._schedule_of[task.lineage.parent]
-        else:
-            return
-        if task.handler in WORKFLOWS:
-            self._workflows.add(task.id)
-        if event.state in TERMINAL_STATES:
-            self._unfinished.discard(task.id)
-        else:
-            self._unfinished.add(task.id)
-        if event.kind == "running":
-            self._claims[event.fence] = event

@@ -1,4 +1,4 @@
-"""Short simulations in each of which a particular checker is the first to detect some mutants."""
+"""Short simulations that unmodified code must pass. In most, a particular checker is the first to detect a mutant."""
 
 from msgspec.structs import replace
 
@@ -57,20 +57,6 @@ LATE_WRITES_OF_ONE_ATTEMPT = replace(
 UNCACHED = replace(
     WORKFLOWS, name="uncached workflows run", conditions=Conditions(workflows=True, workflow_cache=False)
 )
-REPORTED_ERROR = one_workflow(
-    "a workflow that has reported its error is retried without a choice, and then with one",
-    WorkflowParams(
-        actions=("fail",), reports_error=True, retries=(WorkflowRetry(), WorkflowRetry(0.5, choice="failure"))
-    ),
-)
-RETRIED_SAGA = one_workflow(
-    "a saga with too few compensations is retried with each choice",
-    WorkflowParams(
-        actions=("step", "parallel", "fail"),
-        is_saga=True,
-        retries=(WorkflowRetry(), WorkflowRetry(0.3, choice="failure"), WorkflowRetry(failures=2, choice="start")),
-    ),
-)
 LOST_RESPONSE = one_workflow(
     "a saga is retried after its last step, which has no compensation, has taken effect and failed",
     WorkflowParams(actions=("step", "lose_response"), is_saga=True, retries=(WorkflowRetry(),)),
@@ -97,9 +83,11 @@ CANCELLED_SAGA = one_workflow(
     "a saga is cancelled while its children run",
     WorkflowParams(actions=("step", "spawn", "spawn", "hang"), is_saga=True, run_s=0.5, stop="cancel", stop_s=1.0),
 )
-EVICTED_SAGA = replace(
-    one_workflow("a sleeping saga is evicted", WorkflowParams(actions=("step", "sleep"), is_saga=True, run_s=1.0)),
-    faults=(Fault(at=3.5, do="evict"),),
+SIGNALLED_CHILDREN = Scenario(
+    name="a workflow signals its children",
+    seconds=4.0,
+    conditions=Conditions(workflows=True, workflows_only=True, unknown_write_share=0.4),
+    operations=(Operation(at=2.0, do="run_workflow", key="sender", params=WorkflowParams(actions=("send",) * 10)),),
 )
 RESTARTED = one_workflow(
     "a workflow restarts with unread signals",
@@ -164,13 +152,6 @@ MANY_REPLIES = one_entity(
     "a workflow has more replies than fit into one write",
     WorkflowParams(actions=("child",) * 150 + ("serve",) * 170, run_s=0.002, signals=170),
 )
-PUBLISHES = replace(
-    one_workflow(
-        "a workflow publishes around a restart",
-        WorkflowParams(actions=(*("step", "sleep") * 4, "restart", "step", "step"), run_s=0.01),
-    ),
-    conditions=Conditions(workflows=True, workflow_cache=False),
-)
 DEPLOYED = one_workflow("a deploy overtakes a child", WorkflowParams(actions=("child", "step"), change_s=0.5))
 CHANGED = replace(
     one_workflow("a deploy overtakes a sleep", WorkflowParams(actions=("step", "sleep"), run_s=0.3, change_s=0.1)),
@@ -214,6 +195,29 @@ YEAR_AHEAD = Scenario(
     name="all clocks jump a year ahead",
     seconds=6.0,
     faults=(Fault(at=3.0, do="clock_jump_all", for_s=2.0, amount=31_536_000.0),),
+)
+CLOCKS_CORRECTED = Scenario(
+    name="all clocks are corrected after the cluster has followed their jump",
+    seconds=12.0,
+    faults=(Fault(at=2.0, do="clock_jump_all", for_s=9.0, amount=3_600.0),),
+)
+SITE_OFF = Scenario(name="all peers are off", seconds=68.0, faults=(Fault(at=4.0, do="power_all", for_s=60.0),))
+HUNG_LEADER = Scenario(
+    name="the leader's disk hangs",
+    seconds=8.0,
+    load=Load(rate=10.0),
+    faults=repeat_fault("disk_hang", "leader", (2.0,), 5.0),
+)
+RESTART_AFTER_PAUSE = Scenario(
+    name="a peer restarts alone, before it has stored the commit of a pause",
+    seconds=9.0,
+    faults=(Fault(at=3.02, do="restart_alone", on=("a",), for_s=5.0),),
+    operations=(
+        Operation(at=1.5, do="submit", via="a", key="k"),
+        Operation(at=3.0, do="pause", via="a", key="cluster"),
+        Operation(at=4.0, do="submit_outbox", via="a", key="offline", params=OutboxParams(run_offline=True)),
+        Operation(at=8.9, do="resume", via="a", key="cluster"),
+    ),
 )
 ALL_DIE = Scenario(
     name="all peers crash at once",

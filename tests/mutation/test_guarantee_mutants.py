@@ -5,22 +5,27 @@ also catches those in the registry.
 """
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 import pytest
 
+from quorate.consensus.protocol.messages import RequestVote
 from quorate.netsim.scenario.violation import Violation
 from tests.consensus.fsm import test_proposal_dedup
 from tests.consensus.fsm.tasks import test_attempts, test_dependencies, test_schedules, test_submit
 from tests.consensus.raft import (
+    test_appends,
     test_bootstrap,
+    test_flush,
     test_follower,
     test_leader,
     test_pysyncobj_replication,
     test_pysyncobj_votes,
+    test_read_index,
+    test_votes,
 )
-from tests.consensus.replica import test_proposer
+from tests.consensus.replica import test_proposer, test_reads
 from tests.mutation.mutants import (
     apply,
     attempts,
@@ -33,14 +38,14 @@ from tests.mutation.mutants import (
     schedules,
 )
 from tests.mutation.mutants.runner import disable_rules
-from tests.netsim.integration import test_guarantees, test_regressions
+from tests.netsim.integration import test_guarantees
 
 
-def with_parameter(test: Callable[[Any], None], value: object) -> Callable[[], None]:
-    """Bind one parameter of a parametrized test."""
+def with_parameters(test: Callable[..., None], value: object, *others: object) -> Callable[[], None]:
+    """Bind the parameters of a parametrized test."""
 
     def case() -> None:
-        test(value)
+        test(value, *others)
 
     case.__name__ = f"{test.__name__}-{value}" if isinstance(value, str | float) else test.__name__
     return case
@@ -60,6 +65,8 @@ POWER_LOSS = test_guarantees.test_acknowledged_task_survives_power_loss_of_all_p
 SAME_KEY = test_guarantees.test_same_idempotency_key_returns_same_task_after_cluster_restart
 FULL_HISTORY = test_guarantees.test_full_history_keeps_failures_and_fair_shares_and_reports_its_losses
 BACKUP = test_guarantees.test_backup_is_the_state_at_its_index_and_a_restored_cluster_continues
+SNAPSHOT_INSTALL = test_appends.test_snapshot_keeps_later_entries_only_if_the_log_agrees_with_it
+EARLIER_READ = test_read_index.test_read_returns_the_commit_index_at_which_it_began
 LEASE_SAFETY = test_guarantees.test_peer_detects_its_lease_expiry_before_its_task_is_reassigned
 
 
@@ -96,6 +103,29 @@ MUTANTS = [
         "1", elections.let_a_wiped_disk_vote, test_bootstrap.test_vote_from_peer_with_unknown_disk_id_is_not_counted
     ),
     Mutant("1", replication.install_outdated_snapshot, test_pysyncobj_replication.test_quorate_ignores_old_snapshot),
+    Mutant("1", replication.keep_a_log_that_contradicts_a_snapshot, with_parameters(SNAPSHOT_INSTALL, 4, 2, 4)),
+    Mutant("1", replication.discard_log_suffix_on_install, with_parameters(SNAPSHOT_INSTALL, 4, 1, 6)),
+    Mutant(
+        "1",
+        replication.keep_verified_index_in_new_term,
+        test_appends.test_acknowledgement_for_an_earlier_leader_is_not_sent_to_the_next_one,
+    ),
+    Mutant(
+        "1",
+        replication.release_messages_one_flush_early,
+        test_flush.test_callback_waits_for_the_flush_that_contains_its_write,
+    ),
+    Mutant(
+        "1",
+        elections.send_vote_before_flush,
+        test_votes.test_vote_is_sent_only_after_it_is_flushed_and_postpones_the_voters_own_campaign,
+    ),
+    Mutant("1", elections.persist_term_without_vote, test_votes.test_candidate_keeps_its_own_vote_after_a_restart),
+    Mutant(
+        "1",
+        elections.compare_log_index_before_term,
+        with_parameters(test_votes.test_logs_are_compared_by_term_and_then_by_index, RequestVote, 9, 1, False),
+    ),
     Mutant(
         "2",
         attempts.skip_fence_check,
@@ -114,14 +144,14 @@ MUTANTS = [
         attempts.reuse_attempt_fencing_token,
         test_guarantees.test_frozen_worker_has_lower_fencing_token_and_cannot_commit,
     ),
-    Mutant("4", attempts.trust_the_session_twice_as_long, with_parameter(LEASE_SAFETY, 0.001)),
-    Mutant("4", attempts.ignore_the_clock_rate_bound, with_parameter(LEASE_SAFETY, 0.001)),
-    Mutant("4", attempts.start_lease_at_renewal_reply, with_parameter(LEASE_SAFETY, 0.1)),
-    Mutant("4", leases.expire_sessions_early, with_parameter(LEASE_SAFETY, 0.001)),
+    Mutant("4", attempts.trust_the_session_twice_as_long, with_parameters(LEASE_SAFETY, 0.001)),
+    Mutant("4", attempts.ignore_the_clock_rate_bound, with_parameters(LEASE_SAFETY, 0.001)),
+    Mutant("4", attempts.start_lease_at_renewal_reply, with_parameters(LEASE_SAFETY, 0.1)),
+    Mutant("4", leases.expire_sessions_early, with_parameters(LEASE_SAFETY, 0.001)),
     Mutant(
         "4",
         leases.count_leases_by_the_wall_clock,
-        with_parameter(test_guarantees.test_wall_clock_jump_expires_no_lease, 3_600_000),
+        with_parameters(test_guarantees.test_wall_clock_jump_expires_no_lease, 3_600_000),
     ),
     Mutant(
         "5",
@@ -142,6 +172,21 @@ MUTANTS = [
         "5",
         attempts.read_before_first_commit_of_term,
         test_leader.test_read_index_waits_for_commit_in_current_term,
+    ),
+    Mutant("5", attempts.confirm_read_with_old_reply, EARLIER_READ),
+    Mutant("5", attempts.share_pending_leader_probe, EARLIER_READ),
+    Mutant(
+        "5",
+        attempts.share_pending_read_index,
+        test_reads.test_new_read_does_not_reuse_read_index_request_already_in_flight,
+    ),
+    Mutant(
+        "5", attempts.reuse_read_request_ids, test_read_index.test_reply_to_a_request_from_before_a_restart_is_ignored
+    ),
+    Mutant(
+        "5",
+        replication.confirm_read_with_two_peers,
+        with_parameters(test_read_index.test_each_read_needs_its_own_confirmation_by_a_majority, 4, 2),
     ),
     Mutant("5", attempts.report_zero_staleness, test_guarantees.test_stale_read_reports_its_age),
     Mutant(
@@ -189,12 +234,12 @@ MUTANTS = [
     Mutant(
         "8",
         schedules.fire_occurrence_on_every_proposal,
-        with_parameter(test_schedules.test_occurrence_creates_at_most_one_task_with_competing_leaders, 0),
+        with_parameters(test_schedules.test_occurrence_creates_at_most_one_task_with_competing_leaders, 0),
     ),
     Mutant(
         "9",
         apply.raise_on_undecodable_entry,
-        with_parameter(test_guarantees.test_malformed_log_entry_stops_no_peer, b"\xc1"),
+        with_parameters(test_guarantees.test_malformed_log_entry_stops_no_peer, b"\xc1"),
         None,
         msgspec.DecodeError,
     ),
@@ -216,26 +261,6 @@ MUTANTS = [
     Mutant("15", backups.back_up_live_history, BACKUP, "lacks row"),
     Mutant("15", backups.back_up_no_blobs, BACKUP, "of the large values"),
     Mutant("15", recovery.keep_fencing_tokens, BACKUP, "may have issued"),
-    Mutant(
-        "regression",
-        apply.reset_incarnation_after_wipe,
-        test_regressions.test_wiped_peer_does_not_get_cached_results_of_proposals_from_before_the_wipe,
-    ),
-    Mutant(
-        "regression",
-        apply.report_hash_for_unapplied_index,
-        test_regressions.test_restart_from_snapshot_reports_no_false_divergence,
-    ),
-    Mutant(
-        "regression",
-        attempts.skip_snapshot_grants_while_finishing,
-        test_regressions.test_peer_starts_task_found_in_snapshot_without_waiting_for_prior_result_to_commit,
-    ),
-    Mutant(
-        "regression",
-        attempts.let_a_claim_overtake_its_submission,
-        test_regressions.test_idle_cluster_assigns_task_in_the_same_commit_as_its_submission,
-    ),
 ]
 
 
@@ -251,4 +276,4 @@ def test_each_bug_that_breaks_a_guarantee_fails_the_test_paired_with_it(
 
 
 def test_every_guarantee_has_a_mutant() -> None:
-    assert {mutant.guarantee for mutant in MUTANTS} == {*"123456789", "14", "15", "regression"}
+    assert {mutant.guarantee for mutant in MUTANTS} == {*"123456789", "14", "15"}

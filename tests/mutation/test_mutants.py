@@ -6,6 +6,7 @@
 import pytest
 
 from quorate.netsim.runner.profiles import PROFILES
+from quorate.netsim.scenario.scenario import Scenario
 from tests.mutation.mutants import MUTANTS, Mutant, MutantResult, catch, search_all
 from tests.mutation.mutants.runner import MUTANT_SETTLE_S
 from tests.mutation.patch import Patch, Patcher, override_instance_attribute
@@ -52,7 +53,8 @@ def test_registry_entries_are_valid_and_documented() -> None:
         assert mutant.description, mutant.name
         assert set(mutant.scenarios) <= set(SCENARIOS), mutant.name
         assert {profile for profile, _ in mutant.seeds} <= set(PROFILES), mutant.name
-        assert mutant.scenarios or mutant.seeds or mutant.checkers, mutant.name
+        has_run = any(isinstance(run, Scenario) for _, run in mutant.checkers)
+        assert mutant.scenarios or mutant.seeds or has_run, f"`make mutants` has nothing to run for {mutant.name}"
     assert all(scenario.__doc__ for scenario in SCENARIOS.values())
 
 
@@ -61,7 +63,7 @@ def test_undetected_mutant_is_reported_as_survivor(monkeypatch: pytest.MonkeyPat
     def harmless(_patch: Patcher) -> None:
         """Change nothing, so that no check can detect this mutant."""
 
-    monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("waiters_on_every_peer",), (("single", 0),)))
+    monkeypatch.setitem(MUTANTS, "harmless", Mutant(harmless, "", ("restart_from_snapshot_and_log",), (("single", 0),)))
     seen: list[MutantResult] = []
     (result,) = search_all(["harmless"], seeds=1, progress=seen.append)
     assert seen == [result]

@@ -45,7 +45,6 @@ from quorate.consensus.protocol.commands import (
     SetRollout,
     SetSchedule,
     StageBatch,
-    TriggerSchedule,
 )
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments, Expiry
 from quorate.consensus.protocol.events import Event, TaskEvent
@@ -79,7 +78,6 @@ DECODED_COMMANDS = (
     SetRollout,
     SetSchedule,
     StageBatch,
-    TriggerSchedule,
 )
 """The command types that are decoded for the checkers. Decoding every type would double the simulation time."""
 _TAGS = frozenset(str(command.__struct_config__.tag).encode() for command in DECODED_COMMANDS)

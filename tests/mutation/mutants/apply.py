@@ -19,7 +19,6 @@ from quorate.consensus.raft.core.context import RaftCore
 from quorate.consensus.raft.core.log import REGULAR
 from quorate.consensus.raft.raft import Raft
 from quorate.consensus.replica import lookup
-from quorate.consensus.replica.divergence import DivergenceDetector
 from quorate.consensus.replica.proposer import PendingOp, Proposer
 from quorate.consensus.storage import snapshot, wal_format, wal_recovery
 from quorate.consensus.storage.snapshot import SnapshotParser
@@ -127,19 +126,6 @@ def skip_entry_without_advancing_index(patch: Patcher) -> None:
 def raise_on_undecodable_entry(patch: Patcher) -> None:
     """Let the decoding errors of a log entry crash the peer that receives it."""
     patch.setattr(codec, "DECODE_ERRORS", ())
-
-
-def report_hash_for_unapplied_index(patch: Patcher) -> None:
-    """After starting from a snapshot, label the current state hash with an earlier log index."""
-    open_detector = DivergenceDetector.open
-
-    def mutated(self: DivergenceDetector) -> None:
-        open_detector(self)
-        machine = self._replica.machine
-        for index in range(machine.index):
-            self.exchange.own.add(index, machine.state_hash, is_upgrading=False)
-
-    patch.setattr(DivergenceDetector, "open", mutated)
 
 
 # --- retries ---

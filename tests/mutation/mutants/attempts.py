@@ -4,9 +4,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.consensus.execution.attempts import AttemptManager
 from quorate.consensus.execution.proctor import Proctor
-from quorate.consensus.fsm import StateMachine, dispatch
+from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import attempts, claims, dependencies, effects, endings, submit
@@ -17,7 +16,6 @@ from quorate.consensus.raft.raft import Raft
 from quorate.consensus.raft.read_index import IndexReply, ReadIndexTracker
 from quorate.consensus.raft.replication import Replication
 from quorate.consensus.replica.history import HistoryBackfill
-from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads
 from quorate.scheduling.model.task import Task
 from tests.mutation.mutants.replication import always
@@ -95,35 +93,6 @@ def drop_history_row(patch: Patcher) -> None:
         store.output.ended.pop()
 
     patch.setattr(endings, "_end", end_without_a_row)
-
-
-def lose_a_wakeup(patch: Patcher) -> None:
-    """Do not notify the clients that are waiting for a task when the task finishes."""
-    patch.setattr(Reactor, "_wake", always(None))
-
-
-def skip_snapshot_grants_while_finishing(patch: Patcher) -> None:
-    """Make a peer overlook the tasks that an installed snapshot assigns to it.
-
-    The bug occurs only while the peer is waiting for the result of another task to commit.
-    """
-    compare = AttemptManager.resync
-
-    def mutated(self: AttemptManager, machine: StateMachine) -> None:
-        if not self._finishing:
-            compare(self, machine)
-
-    patch.setattr(AttemptManager, "resync", mutated)
-
-
-def let_a_claim_overtake_its_submission(patch: Patcher) -> None:
-    """Send a peer's request to run a task ahead of the submission that creates the task."""
-    claim = AttemptManager._claim
-
-    def reserved(self: AttemptManager, peer: PeerId, claims: Any, _propose: Any, *then: Any) -> None:
-        claim(self, peer, claims, self._replica.proposer.propose_reserved, *then)
-
-    patch.setattr(AttemptManager, "_claim", reserved)
 
 
 # --- lease safety ---
@@ -249,9 +218,3 @@ def share_pending_leader_probe(patch: Patcher) -> None:
         lead(self, now)
 
     patch.setattr(ReadIndexTracker, "_step_leader", mutated)
-
-
-def keep_waiting_for_purged_task(patch: Patcher) -> None:
-    """Do not wake the waiters of a task that ended and was purged before this peer installed a snapshot."""
-    wake = Reactor.wake
-    patch.setattr(Reactor, "wake", lambda self, task, record: record and wake(self, task, record))

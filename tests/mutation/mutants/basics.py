@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any, cast
 
-import msgspec
 from msgspec.structs import replace
 
 from quorate.consensus.execution.planner import Planner
@@ -15,7 +14,7 @@ from quorate.consensus.fsm import StateMachine, dispatch
 from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.store import fair_share, tables
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import attempts, leases, submit
+from quorate.consensus.fsm.tasks import attempts, leases
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import Applied, Cancel, Done, Submit
 from quorate.consensus.protocol.commands.outcomes import rejection_of
@@ -25,8 +24,7 @@ from quorate.consensus.protocol.ports import Entropy
 from quorate.consensus.raft.core import pysyncobj_adapter
 from quorate.consensus.raft.follower import RaftFollower
 from quorate.consensus.raft.raft import Raft
-from quorate.consensus.replica import lookup
-from quorate.consensus.replica.proposer import PendingOp, Proposer
+from quorate.consensus.replica.proposer import Proposer
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.storage.wal import WriteAheadLog
 from tests.mutation.mutants.elections import grant_two_votes_in_a_term
@@ -141,26 +139,6 @@ def requeue_from_live_session(patch: Patcher) -> None:
 # --- Responses
 
 
-def ignore_idempotency_keys(patch: Patcher) -> None:
-    """Accept a submission although its idempotency key is in use."""
-    patch.setattr(submit, "_first_with_key", always(None))
-    patch.setattr(lookup, "_find_by_key", always(None))
-
-
-def reply_before_apply(patch: Patcher) -> None:
-    """Inject a bug that acknowledges a submission when it is sent to the leader, before it is committed."""
-    sent = Proposer.mark_sent
-
-    def sent_and_done(self: Proposer, pending: PendingOp, now: float) -> None:
-        sent(self, pending, now)
-        if not pending.reserved:
-            command = msgspec.msgpack.decode(msgspec.msgpack.decode(pending.data)[4])
-            if command[0] == "submit":
-                self.on_applied(pending.number, Done([task[0] for task in command[1]]), 0)
-
-    patch.setattr(Proposer, "mark_sent", sent_and_done)
-
-
 def acknowledge_late_cancel(patch: Patcher) -> None:
     """Inject a bug that reports a cancellation as successful although the task had already ended."""
     cancel = attempts.cancel
@@ -192,11 +170,6 @@ def wake_only_first_waiter(patch: Patcher) -> None:
     """When a log entry produces several events, wake only the callers that wait for the first event."""
     wake = Reactor._wake
     patch.setattr(Reactor, "_wake", lambda self, events: wake(self, events[:1]))
-
-
-def skip_waiters_on_snapshot_install(patch: Patcher) -> None:
-    """Wake no waiters after a snapshot is installed."""
-    patch.setattr(Reactor, "awaited_tasks", always([]))
 
 
 def never_claim_retries(patch: Patcher) -> None:

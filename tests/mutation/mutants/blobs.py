@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Collection, Sequence
 
-from quorate.consensus.replica.blob_scrubber import BlobScrubber
 from quorate.consensus.replica.blobs import BlobStore
 from tests.mutation.mutants.replication import always
 from tests.mutation.patch import Patcher
@@ -26,8 +25,3 @@ def promote_peer_without_blobs(patch: Patcher) -> None:
 def keep_unregistered_blob_files(patch: Patcher) -> None:
     """Delete a blob from the registry, but not from the disk."""
     patch.setattr(BlobStore, "_remove_later", lambda _self, _blob, **_options: None)
-
-
-def verify_blobs_only_when_read(patch: Patcher) -> None:
-    """Never start the background check, so that a damaged copy stays until something reads it."""
-    patch.setattr(BlobScrubber, "start", always(None))

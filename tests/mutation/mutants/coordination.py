@@ -9,7 +9,6 @@ from quorate.consensus.fsm.records.coordination import (
     LockTicket,
 )
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.intake import keepalive
 from quorate.consensus.protocol.commands import Applied
 from quorate.consensus.replica.waiters import CoordinationWaiters
 from tests.mutation.mutants.scheduler import replace_job
@@ -72,8 +71,3 @@ def report_partial_multi_lock_grant(patch: Patcher) -> None:
 def skip_lock_waiter_wakeup(patch: Patcher) -> None:
     """Do not wake a waiter when its lock is granted."""
     patch.setattr(CoordinationWaiters, "on_events", lambda _self, _events: None)
-
-
-def use_latest_keepalive_deadline(patch: Patcher) -> None:
-    """Time out every keepalive in a batch at the batch's latest deadline, instead of at its own deadline."""
-    patch.setattr(keepalive.KeepaliveBatcher, "wake_at", lambda _self: float("inf"))

@@ -14,11 +14,6 @@ def keep_leading_with_hung_disk(patch: Patcher) -> None:
     patch.setattr(DiskWatchdog, "_hand_over", always(False))
 
 
-def stay_ready_with_hung_disk(patch: Patcher) -> None:
-    """Never conclude that the disk hangs."""
-    patch.setattr(DiskWatchdog, "check", always(None))
-
-
 def forget_commit_index(patch: Patcher) -> None:
     """Do not store the commit index, so that a restarted peer applies nothing until it finds a leader."""
     patch.setattr(RaftLog, "save_commit", lambda log: setattr(log, "save_commit_at", inf))

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from quorate.consensus.fsm.lifecycle import checkpoint_retention
 from quorate.consensus.fsm.resources import kv
 from quorate.consensus.fsm.tasks import effects
-from quorate.consensus.raft.compaction import Compaction
 from quorate.consensus.replica.history import HistoryBackfill
 from quorate.scheduling.model.task import Lineage
 from tests.mutation.patch import Patcher
@@ -27,11 +26,6 @@ def resume_from_oldest_checkpoint(patch: Patcher) -> None:
 def ignore_expected_kv_version(patch: Patcher) -> None:
     """Write a key without checking the expected version."""
     patch.setattr(kv, "_check_version", lambda _store, _change: None)
-
-
-def report_erasure_without_compacting(patch: Patcher) -> None:
-    """Report an erasure although the log still has the entries from before it."""
-    patch.setattr(Compaction, "erase", lambda _self, _index: True)
 
 
 def delay_history_purge(patch: Patcher) -> None:

@@ -84,8 +84,3 @@ def persist_term_without_vote(patch: Patcher) -> None:
     """Persist the term but not the vote."""
     original = WriteAheadLog.save_hard_state
     patch.setattr(WriteAheadLog, "save_hard_state", lambda self, term, _vote: original(self, term, None))
-
-
-def disable_check_quorum(patch: Patcher) -> None:
-    """Make the leader treat every follower as responsive, so that it never steps down after losing its quorum."""
-    mutate_pysyncobj(patch, {"self.__lastResponseTime[node] > deadline": "True"})

@@ -3,7 +3,6 @@
 from typing import Any
 
 from quorate.consensus.admin.clones import CloneGuard
-from quorate.consensus.raft.core.flush_gate import FlushGate
 from quorate.consensus.raft.core.forks import ForkDetector
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.raft.rollback import RollbackDetector
@@ -32,11 +31,6 @@ def keep_marks_in_memory(patch: Patcher) -> None:
     patch.setattr(VoterEligibility, "update", lambda self, **changes: update(self, **changes | {"marks": {}}))
 
 
-def report_unflushed_position(patch: Patcher) -> None:
-    """Report a position that is still being flushed, so that a crash looks like a rollback."""
-    patch.setattr(FlushGate, "flushed_position", property(lambda self: self._wal.taken))
-
-
 def vote_despite_reported_commits(patch: Patcher) -> None:
     """Elect a candidate that lacks an entry that another voter has reported as committed."""
     patch.setattr(ForkDetector, "voter_ahead_of", always(None))
@@ -45,13 +39,3 @@ def vote_despite_reported_commits(patch: Patcher) -> None:
 def admit_the_newest_process(patch: Patcher) -> None:
     """Let any new process displace the one that is connected with the same peer ID."""
     patch.setattr(CloneGuard, "check_hello", always(None))
-
-
-def forget_clones_on_restart_of_original(patch: Patcher) -> None:
-    """Reject a clone only while the original is connected."""
-    check_hello = CloneGuard.check_hello
-
-    def mutated(self: CloneGuard, hello: Any) -> str | None:
-        return check_hello(self, hello) if self._raft.is_reachable(hello.peer) else None
-
-    patch.setattr(CloneGuard, "check_hello", mutated)

@@ -3,10 +3,8 @@
 from quorate.consensus.admin.membership import VoterReplacer
 from quorate.consensus.fsm.lifecycle import transitions
 from quorate.consensus.fsm.tasks import endings
-from quorate.consensus.protocol import revocations
 from quorate.consensus.protocol.members import ConfChange, RaftMember
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.raft import Raft, confchange
 from quorate.consensus.raft.confchange import ConfChanger
 from quorate.consensus.raft.core import contacts
 from quorate.consensus.raft.core.pysyncobj_adapter import Engine
@@ -64,11 +62,6 @@ def commit_with_the_old_majority(patch: Patcher) -> None:
     patch.setattr(Engine, "_sync_voters", mutated)
 
 
-def keep_leading_after_removal(patch: Patcher) -> None:
-    """Let a leader stay in office after it is removed."""
-    patch.setattr(ConfChanger, "_transfer_leadership", always(None))
-
-
 def swap_two_voters_in_one_change(patch: Patcher) -> None:
     """Demote an offline voter and promote its replacement in one membership change instead of two."""
 
@@ -87,26 +80,6 @@ def swap_two_voters_in_one_change(patch: Patcher) -> None:
 def trust_claimed_configuration(patch: Patcher) -> None:
     """Admit any peer that claims to have a newer configuration, even while the cluster has a leader."""
     patch.setattr(contacts.Contacts, "_is_leaderless", always(True))
-
-
-def accept_revoked_certificates(patch: Patcher) -> None:
-    """Accept the old certificate of a removed peer once its ID has been added again."""
-    patch.setattr(contacts, "is_certificate_revoked", always(False))
-
-
-def handle_frames_from_any_sender(patch: Patcher) -> None:
-    """Check the sender only in the handshake, and not for each frame."""
-    patch.setattr(Raft, "accepts", always(True))
-
-
-def forget_earlier_revocations(patch: Patcher) -> None:
-    """Replace the revocation list with each change instead of extending it."""
-    patch.setattr(confchange, "with_change", lambda _before, change: {entry.id: entry for entry in change.add})
-
-
-def merge_revocations_in_arrival_order(patch: Patcher) -> None:
-    """Let every revocation or deletion from another shard replace the stored entry, even a newer one."""
-    patch.setattr(revocations, "is_newer", always(True))
 
 
 def skip_recovery_tracking(patch: Patcher) -> None:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.consensus.fsm.reconciliation import conflict_policies, conflicts, upload
+from quorate.consensus.fsm.reconciliation import conflict_policies
 from tests.mutation.patch import Patcher
 
 
@@ -16,20 +16,3 @@ def merge_without_version_check(patch: Patcher) -> None:
         commit(store, conflict, merged)
 
     patch.setattr(conflict_policies, "_commit_merged", mutated)
-
-
-def skip_offline_result_dedup(patch: Patcher) -> None:
-    """Process a result from a minority partition again each time its upload is repeated."""
-    original, original_match = upload._reconcile_one, conflicts.match_task
-
-    def mutated(store: Any, episode: Any, result: Any) -> str:
-        outcome: str = original(store, episode, result)
-        episode.uploaded = -1  # The caller adds 1, so the count of uploaded results stays at 0.
-        return outcome
-
-    def as_if_new(store: Any, result: Any) -> Any:
-        match = original_match(store, result)
-        return conflicts.TaskMatch(match.task, match.cause)
-
-    patch.setattr(upload, "_reconcile_one", mutated)
-    patch.setattr(upload, "match_task", as_if_new)

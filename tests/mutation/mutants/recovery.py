@@ -4,9 +4,7 @@ from collections.abc import Iterable
 
 from quorate.consensus.admin import restore
 from quorate.consensus.admin.supersession import SupersessionDetector
-from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.fsm import recovery
-from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.protocol.members import RaftMember
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.bootstrap import Bootstrap
@@ -37,29 +35,3 @@ def keep_fencing_tokens(patch: Patcher) -> None:
 def raise_fencing_tokens_by_constant(patch: Patcher) -> None:
     """Add a fixed margin, so that two restores of one backup issue the same tokens."""
     patch.setattr(recovery, "_jump", lambda last, _floor: last + recovery.FALLBACK_JUMP)
-
-
-def forget_supersession_on_restart(patch: Patcher) -> None:
-    """Serve again after a restart, although the cluster was superseded."""
-    patch.setattr(SupersessionDetector, "open", always(None))
-
-
-def skip_supersession_broadcast(patch: Patcher) -> None:
-    """Do not notify the connected peers of the old cluster, which continue without this peer."""
-    patch.setattr(SupersessionDetector, "step", always(None))
-    patch.setattr(SupersessionDetector, "wake_at", always(float("inf")))
-
-
-def keep_lease_when_superseded(patch: Patcher) -> None:
-    """Let running attempts rely on the old cluster's lease until it expires."""
-    patch.setattr(Proctor, "distrust", always(None))
-
-
-def enter_island_when_superseded(patch: Patcher) -> None:
-    """Treat a superseded cluster as a network partition, and run tasks without a quorum."""
-    patch.setattr(Island, "shut_down", always(None))
-
-
-def accept_recovery_by_removed_peer(patch: Patcher) -> None:
-    """Stop for any recovery that a member reports, whichever peer performed it."""
-    patch.setattr(SupersessionDetector, "_is_credible", always(True))

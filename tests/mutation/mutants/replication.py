@@ -232,33 +232,6 @@ def commit_old_term_entries_by_count(patch: Patcher) -> None:
     mutate_pysyncobj(patch, {"commitTerm != self.__raftCurrentTerm": "False"})
 
 
-# --- deferred updates ---
-
-
-def defer_completions_for_all_followers(patch: Patcher) -> None:
-    """Hold back an entry that no follower is waiting for, instead of sending it to a quorum at once."""
-    choose = Replication._choose_recipients
-
-    def mutated(self: Replication, now: float, *, heartbeat: bool) -> list[str]:
-        self.counts = always(False)  # type: ignore[method-assign]
-        due = choose(self, now, heartbeat=heartbeat)
-        del self.counts
-        return due
-
-    patch.setattr(Replication, "_choose_recipients", mutated)
-
-
-def wait_for_a_frozen_quorum(patch: Patcher) -> None:
-    """Set no timer for the entries that the leader sends only to a quorum."""
-    send = Replication.send
-
-    def mutated(self: Replication, now: float) -> None:
-        send(self, now)
-        self.hedge_at = float("inf")
-
-    patch.setattr(Replication, "send", mutated)
-
-
 # --- reads ---
 
 

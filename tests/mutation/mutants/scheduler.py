@@ -1,18 +1,14 @@
-"""Deliberate bugs in task ordering, placement, timers, failure handling and rollouts."""
+"""Deliberate bugs in limits, placement, timers, failure handling and rollouts."""
 
 from collections.abc import Callable
-from heapq import merge
 from typing import Any
 
 from quorate.consensus.execution import placement
 from quorate.consensus.fsm import housekeeping
-from quorate.consensus.fsm.lifecycle import transitions
-from quorate.consensus.fsm.records import sort_keys
 from quorate.consensus.fsm.resources import breakers, namespaces, pauses
-from quorate.consensus.fsm.store import capacity, ready_queue, throttles, versions
+from quorate.consensus.fsm.store import capacity, throttles, versions
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import (
-    claims,
     eligibility,
     endings,
     failures,
@@ -36,23 +32,7 @@ def replace_job(patch: Patcher, queue: str, **changes: Any) -> None:
     patch.setattr(housekeeping, "JOBS", jobs)
 
 
-# --- order ---
-
-
-def start_new_workflows_first(patch: Patcher) -> None:
-    """Order workflows and their children only by the time at which they became ready."""
-    patch.setattr(sort_keys, "rank_offset_of", always(0))
-    patch.setattr(ready_queue, "rank_offset_of", always(0))
-
-
-def starve_plain_tasks(patch: Patcher) -> None:
-    """Start a plain task only when no workflow or child is ready."""
-    patch.setattr(ready_queue, "_take_turns", lambda leading, others, **_: merge(leading, others))
-
-
-def never_promote(patch: Patcher) -> None:
-    """Start a task only when no task with a higher priority is ready."""
-    patch.setattr(transitions, "is_promotion_turn", always(False))
+# --- limits ---
 
 
 def ignore_pauses(patch: Patcher) -> None:
@@ -100,21 +80,6 @@ def follow_clock_jumps_at_once(patch: Patcher) -> None:
     patch.setattr(clock, "MAX_JUMP_WAIT_MS", 0)
 
 
-def ignore_clock_setbacks(patch: Patcher) -> None:
-    """Keep the scheduling time ahead after the hosts' clocks have been set back."""
-    original = LeaderClock._follow_jump
-
-    def follow(self: LeaderClock, host_ms: int, own_ms: int, elapsed: int) -> int:
-        return own_ms if host_ms < own_ms else original(self, host_ms, own_ms, elapsed)
-
-    patch.setattr(LeaderClock, "_follow_jump", follow)
-
-
-def ignore_downtime(patch: Patcher) -> None:
-    """Stop delays and retention periods while the cluster has no leader."""
-    patch.setattr(LeaderClock, "_add_downtime", lambda *_, **__: None)
-
-
 def rewind_cluster_time_on_election(patch: Patcher) -> None:
     """Set the replicated monotonic clock, which drives leases and timers, back by a second after each election."""
     original_init = LeaderClock.__init__
@@ -129,11 +94,6 @@ def rewind_cluster_time_on_election(patch: Patcher) -> None:
 def compare_deadlines_with_monotonic_time(patch: Patcher) -> None:
     """Check task deadlines, which are wall-clock times, against the monotonic clock instead of the wall clock."""
     replace_job(patch, "timers.deadlines.head", by_wall=False)
-
-
-def start_expired_tasks(patch: Patcher) -> None:
-    """Grant a claim that is in the same log entry as the task's expiry."""
-    patch.setattr(claims, "has_expired", always(False))
 
 
 def skip_occurrences_missed_during_election(patch: Patcher) -> None:

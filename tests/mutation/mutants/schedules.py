@@ -1,11 +1,9 @@
 """Deliberate bugs in cron schedules."""
 
 from quorate.consensus.fsm import dispatch
-from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.protocol.commands import FireSchedule
-from quorate.scheduling.cron.schedule import QueuedOccurrence
 from tests.mutation.patch import Patcher
 
 
@@ -20,15 +18,3 @@ def fire_occurrence_on_every_proposal(patch: Patcher) -> None:
         schedules.fire(store, command)
 
     patch.setitem(dispatch.APPLY, FireSchedule, mutated)
-
-
-def replace_run_without_waiting(patch: Patcher) -> None:
-    """Create the next run of a schedule with the policy `replace` as soon as the earlier one is asked to cancel."""
-    replace_runs = schedules._replace_runs
-
-    def mutated(store: Store, schedule: ScheduleRecord, occurrence: QueuedOccurrence) -> None:
-        replace_runs(store, schedule, occurrence)
-        if schedule.waiting:
-            schedules.release_queued(store, schedule)
-
-    patch.setattr(schedules, "_replace_runs", mutated)

@@ -22,11 +22,6 @@ def propose_above_feature_level(patch: Patcher) -> None:
     patch.setattr(Proposer, "__init__", mutated)
 
 
-def reject_new_commands_while_starting(patch: Patcher) -> None:
-    """Reject a command of a higher feature level although the cluster is about to reach that level."""
-    patch.setattr(UpgradeManager, "_expects_level", lambda _self, _level: False)
-
-
 def raise_level_without_all_voters(patch: Patcher) -> None:
     """Enable a new version's features (raise the cluster's feature level) as soon as one voter supports them."""
     patch.setattr(

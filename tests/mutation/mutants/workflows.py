@@ -9,7 +9,7 @@ from quorate.consensus.execution import handler_rpc
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.tasks import endings, failures, journal_appends
-from quorate.consensus.fsm.workflows import children, runs, unread_signals
+from quorate.consensus.fsm.workflows import runs, unread_signals
 from quorate.consensus.protocol.commands import AppendJournal, Done
 from quorate.consensus.protocol.handler_rpc import RpcResponse
 from quorate.consensus.protocol.levels import OLDEST
@@ -29,11 +29,9 @@ from quorate.scheduling.model.journal import (
     Suspend,
     Tick,
 )
-from quorate.scheduling.model.published import Publication
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.workflows.calls import Call
 from quorate.scheduling.workflows.observations import Observations
-from quorate.scheduling.workflows.published import Publications
 from quorate.scheduling.workflows.replay import Replay
 from quorate.scheduling.workflows.requested_calls import RequestedCalls
 from quorate.scheduling.workflows.rewind import SagaBlock
@@ -180,11 +178,6 @@ def put_late_signals_before_cancellation(patch: Patcher) -> None:
     patch.setattr(unread_signals, "_carry_cancellation", lambda store, record: (record.length, carry(store, record)[1]))
 
 
-def deliver_outcome_of_stopping_child(patch: Patcher) -> None:
-    """Tell a workflow that its child was cancelled while the child's handler is still running."""
-    patch.setattr(children, "withhold_outcome", lambda _store, _task, _call: False)
-
-
 def fire_timers_early(patch: Patcher) -> None:
     """Start every timer so that it fires with the next entry."""
     start_timer = RequestedCalls.start_timer
@@ -197,15 +190,6 @@ def compensate_in_order_of_registration(patch: Patcher) -> None:
     """Run the compensations of a saga from the first to the last."""
     list_to_undo = SagaBlock.list_to_undo
     patch.setattr(SagaBlock, "list_to_undo", lambda block: list_to_undo(block)[::-1])
-
-
-def publish_replayed_values(patch: Patcher) -> None:
-    """Write the values that a replay sets, even if later ones are committed."""
-
-    def mutated(self: Publications, name: str, value: bytes, event: tuple[int, int]) -> None:
-        self.pending[name] = Publication(value, (*event, 1, 0))
-
-    patch.setattr(Publications, "set", mutated)
 
 
 def continue_stale_cached_function(patch: Patcher) -> None:

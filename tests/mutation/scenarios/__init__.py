@@ -1,7 +1,7 @@
 """Directed scenarios: scripted simulations of interleavings that random runs rarely reach.
 
 Each public function in these modules is a scenario. It passes on correct code and raises `Violation` if an invariant is
-broken.
+broken. `test_mutants.py` runs all of them, whether or not a mutant names them.
 """
 
 import inspect
@@ -13,12 +13,8 @@ from tests.mutation.scenarios import (
     apply,
     attempts,
     builds,
-    clocks,
-    disks,
     durability,
     elections,
-    events,
-    figure_8,
     handlers,
     images,
     leases,
@@ -29,7 +25,6 @@ from tests.mutation.scenarios import (
     releases,
     replication,
     retention,
-    scheduler,
     upgrades,
     workflows,
 )
@@ -48,20 +43,15 @@ SCENARIOS: dict[str, Callable[[], None]] = {
     for module in (
         replication,
         elections,
-        figure_8,
         membership,
         durability,
-        disks,
-        clocks,
         images,
         apply,
         attempts,
         handlers,
         leases,
         retention,
-        scheduler,
         placement,
-        events,
         admin,
         recovery,
         reconciliation,

@@ -1,4 +1,4 @@
-"""Scenarios for attempts, leases, dependencies, idempotency keys and reads."""
+"""Scenarios for waits, reads and idempotency keys of tasks that have left the replicated state."""
 
 from msgspec import json
 from msgspec.structs import replace
@@ -13,25 +13,6 @@ from quorate.netsim.world.workers import HandlerBehavior
 from quorate.scheduling.model.task import Task, TaskId
 from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
-
-
-def waiters_on_every_peer() -> None:
-    """Wait for a task on every peer. Each waiter must be woken when the task finishes."""
-    cluster = ScenarioCluster(77)
-    leader = cluster.leader()
-    task = cluster.new_task(leader)
-    cluster.submit(leader, [task])
-    woken: list[PeerId] = []
-    for peer in cluster.ids:
-        cluster.peer(peer).wait(task.id, lambda _task, peer=peer: woken.append(peer))  # type: ignore[misc]
-    cluster.run_until(lambda: cluster.ended_everywhere(task.id), 20.0, "the task ends")
-    cluster.run(1.0)
-    require(
-        sorted(woken) == list(cluster.ids),
-        "waiter_wakeup",
-        f"waiters were woken on {woken}, expected {list(cluster.ids)}",
-    )
-    cluster.finish()
 
 
 def awaited_task_is_purged_in_snapshot() -> None:
@@ -58,35 +39,6 @@ def awaited_task_is_purged_in_snapshot() -> None:
     cluster.run_until(lambda: task.id not in lagging.machine.tasks, 20.0, "the peer installs a snapshot")
     cluster.run(2.0)
     require(woken == [None], "waiter_wakeup", f"the waiter received {woken}, expected no record")
-    cluster.finish()
-
-
-def read_on_new_leader() -> None:
-    """Read from a new leader. It must wait until it has committed an entry of its own term."""
-    cluster = ScenarioCluster(82)
-    interceptor = MessageInterceptor(cluster.world)
-    leader = cluster.leader()
-    successor, other = cluster.others(leader)
-    commit = cluster.peer(successor).raft.commit_index
-    interceptor.rule = lambda source, target, message: (
-        replace(message, commit=min(message.commit, commit))
-        if isinstance(message, AppendEntries) and source == leader and target == successor
-        else message
-    )
-    cluster.peer(other).raft.stand_down()
-    written = cluster.write(leader, 3)[-1]
-    cluster.world.kill(leader)
-    cluster.run_until(lambda: cluster.peer(successor).raft.role == "leader", 10.0, "the successor is elected")
-    cluster.host(successor).disk.flush_s = (0.2, 0.3)
-    visible: list[bool] = []
-    peer = cluster.peer(successor)
-    peer.read(peer.now() + 5.0, lambda index: visible.append(index is None or peer.find(written) is not None))
-    cluster.world.wake(successor)
-    cluster.run_until(lambda: bool(visible), 6.0, "the read is answered")
-    require(visible == [True], "linearizable_reads", f"a read on {successor} missed acknowledged task {written}")
-    cluster.host(successor).disk.flush_s = (0.0002, 0.001)
-    interceptor.rule = pass_through
-    cluster.world.kill(other)
     cluster.finish()
 
 

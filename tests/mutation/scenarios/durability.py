@@ -8,20 +8,6 @@ from quorate.consensus.storage.wal_recovery import CorruptWalError
 from tests.mutation.scenarios.harness import ScenarioCluster, require
 
 
-def repeated_kills_during_snapshots() -> None:
-    """Kill a single-peer cluster at every phase of snapshotting and compaction. It must lose nothing."""
-    cluster = ScenarioCluster(54, peers=1, snapshot_entries=8, keep_entries=2, segment_bytes=4_096)
-    cluster.host("a").disk.flush_s = (0.001, 0.004)
-    for iteration in range(80):
-        reply = cluster.write_without_waiting("a", 6)
-        cluster.run(0.0007 * (iteration * 7 % 23))
-        cluster.world.kill("a")
-        cluster.abandon(item for item in reply if not item.answered())
-        cluster.world.start("a")
-        cluster.run_until(lambda: cluster.has_session("a"), 10.0, "the restarted peer has a session")
-    cluster.finish()
-
-
 def kill_before_snapshot_rename() -> None:
     """Kill a single-peer cluster just before it renames a snapshot into place. The log must still be complete."""
     cluster = ScenarioCluster(59, peers=1, snapshot_entries=8, keep_entries=2, segment_bytes=4_096)

@@ -18,15 +18,12 @@ from quorate.netsim.checkers import ALL_CHECKERS
 from quorate.netsim.checkers.core.client_record import ClientRecord
 from quorate.netsim.checkers.core.liveness import SETTLE_WITHIN_S, TasksFinish, detect_busy_loop
 from quorate.netsim.checkers.core.monitor import InvariantMonitor
-from quorate.netsim.runner.play import play
-from quorate.netsim.scenario.scenario import Scenario
 from quorate.netsim.scenario.violation import Violation
 from quorate.netsim.world.host import SimHost
 from quorate.netsim.world.workers import HANDLER, SimWorkers
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.shards import ShardMap
 from quorate.scheduling.model.task import TERMINAL_STATES, NewTask, Task, TaskId
-from quorate.testing.scripted import serve_scripts
 
 STARTUP_TIMEOUT_S = 15.0
 SETUP = "directed"
@@ -259,8 +256,3 @@ class ScenarioCluster:
     def _has_settled(self) -> bool:
         serves = any(host.peer is not None and host.peer.raft.ready_to_serve for host in self.world.live())
         return serves and not self._checkers.outstanding()
-
-
-def play_or_raise(scenario: Scenario) -> None:
-    if (violation := play(scenario, runtime=serve_scripts).violation) is not None:
-        raise violation

@@ -41,21 +41,6 @@ def rollback_during_power_loss() -> None:
     cluster.finish()
 
 
-def power_loss_during_slow_flush() -> None:
-    """Cut a follower's power while it answers heartbeats during a flush. The lost write is not a rollback."""
-    cluster = ScenarioCluster(1)
-    world, leader = cluster.world, cluster.leader()
-    follower = cluster.others(leader)[0]
-    for _ in range(5):
-        with world.fault("disk_slow", follower, amount=2.0):
-            cluster.write(leader)
-            cluster.run(0.5)
-            world.lose_power(follower)
-        world.start(follower)
-        cluster.run(1.0)
-    cluster.finish()
-
-
 def original_restarts_beside_its_clone() -> None:
     """Run a clone of a follower, and restart the original. The clone must not take its place in the meantime."""
     cluster = ScenarioCluster(1)

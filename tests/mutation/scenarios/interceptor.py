@@ -7,10 +7,8 @@ sender could have sent a moment earlier.
 from collections.abc import Callable
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from quorate.consensus.protocol.codec import decode_message, encode_message
-from quorate.consensus.protocol.messages import AppendEntries, Message
+from quorate.consensus.protocol.messages import Message
 from quorate.consensus.protocol.ports import PeerId
 from quorate.netsim.world.world import World
 
@@ -62,8 +60,3 @@ class MessageInterceptor:
         ]
         self.held = [item for item in self.held if item not in found]
         return found
-
-
-def without_entries(message: Message) -> Message:
-    """Strip the entries from an AppendEntries message, as a leader does when too much data is unacknowledged."""
-    return replace(message, entries=[]) if isinstance(message, AppendEntries) else message

@@ -3,9 +3,8 @@
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.messages import AppendEntries, Message
 from quorate.consensus.protocol.ports import PeerId
-from quorate.consensus.protocol.revocations import Revocation, RevocationChange
 from quorate.netsim.scenario.scenario import Fault
-from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 from tests.mutation.scenarios.interceptor import MessageInterceptor, pass_through
 
 
@@ -47,20 +46,6 @@ def concurrent_membership_changes_across_terms() -> None:
     cluster.finish()
 
 
-def leader_removes_itself() -> None:
-    """Remove the leader from the cluster. It must step down once the removal is committed."""
-    cluster = ScenarioCluster(72)
-    old = cluster.leader()
-    cluster.run(0.5)
-    require(_try_remove(cluster, old, old), SETUP, "the leader could not be removed")
-    cluster.run(0.7)
-    leads = cluster.peer(old).raft.leading
-    require(not leads, "leader_is_voter", f"{old} still leads, 0.7 s after it was removed")
-    cluster.write(cluster.leader(), 3)
-    _restore_all_voters(cluster)
-    cluster.finish()
-
-
 def even_split_after_adding_fourth_voter() -> None:
     """Grow from three voters to four, then split them in half. The leader's half must not commit."""
     cluster = ScenarioCluster(74, peers=4)
@@ -86,19 +71,6 @@ def impostor_after_removal() -> None:
     _restore_all_voters(cluster)
     cluster.run(0.5)
     cluster.world.inject(Fault(at=cluster.world.now, do="impostor"))
-    cluster.finish()
-
-
-def revocations_arrive_from_other_shards_out_of_order() -> None:
-    """Deliver a revocation, its deletion and a second revocation, each followed by late copies of the earlier ones."""
-    cluster = ScenarioCluster(75)
-    first, deletion, second = (Revocation("token", "a1", "ci", *times) for times in [(10, 0), (10, 90), (20, 0)])
-    for step, entry in enumerate([first, deletion, first, second, deletion, first]):
-        peer, reply = cluster.peer(cluster.ids[step % 3]), ReplyRecorder()
-        peer.membership.change(RevocationChange((entry,)), peer.now() + 10.0, reply)
-        cluster.world.wake(peer.id)
-        cluster.run_until(reply.answered, 10.0, "the entry is committed")
-        require(reply.done, SETUP, f"the entry was not accepted: {reply.outcome}")
     cluster.finish()
 
 

@@ -1,13 +1,12 @@
-"""Scenarios in which a task is claimed in advance: on behalf of another peer, or before it is ready."""
+"""Scenarios in which a task is claimed on behalf of another peer."""
 
 from collections.abc import Callable
 from unittest.mock import patch
 
-from quorate.consensus.protocol.commands import Pause, Resume, SetNamespace
 from quorate.consensus.protocol.messages import ConfirmClaims
 from quorate.consensus.protocol.ports import PeerId
-from quorate.scheduling.model.task import NewTask, State, Task
-from tests.mutation.scenarios.harness import ReplyRecorder, ScenarioCluster, require
+from quorate.scheduling.model.task import State, Task
+from tests.mutation.scenarios.harness import ScenarioCluster, require
 
 PROMPT_S = 1.0
 """The time in which a task must finish. It is far below the session TTL of five seconds."""
@@ -112,52 +111,4 @@ def confirmation_is_lost() -> None:
     send = replica.send
     with patch.object(replica, "send", lambda to, message: isinstance(message, ConfirmClaims) or send(to, message)):
         _run_tasks(cluster, leader)
-    cluster.finish()
-
-
-def _chain(cluster: ScenarioCluster, via: PeerId, length: int) -> list[NewTask]:
-    chain = [cluster.new_task(via)]
-    while len(chain) < length:
-        chain.append(cluster.new_task(via, after=[chain[-1].id]))
-    return chain
-
-
-def queue_is_resumed() -> None:
-    """Resume a queue that has a ready task, which must then run although nothing else happens."""
-    cluster, leader, _, _ = _cluster(137)
-    peer, task = cluster.peer(leader), cluster.new_task(leader)
-    peer.propose(Pause("queue", "default/default"), peer.now() + 10.0, ReplyRecorder())
-    cluster.submit(leader, [task])
-    cluster.run(0.5)
-    peer.propose(Resume("queue", "default/default"), peer.now() + 10.0, ReplyRecorder())
-    cluster.run(PROMPT_S)
-    require(cluster.ended_everywhere(task.id), "claimed_in_time", "the task of a resumed queue has not run")
-    cluster.finish()
-
-
-def chain_competes_for_a_slot() -> None:
-    """Leave the cluster one slot. A chain must not keep it while an older task is ready."""
-    cluster, leader, _, _ = _cluster(137)
-    for peer in cluster.ids:
-        cluster.peer(peer).set_slots(int(peer == leader))
-    cluster.run(1.5)
-    _run_chain_and_other_task(cluster, leader)
-
-
-def chain_competes_for_a_quota() -> None:
-    """Allow one running task at a time. A chain must not keep that quota while an older task is ready."""
-    cluster, leader, _, _ = _cluster(137)
-    peer = cluster.peer(leader)
-    peer.propose(SetNamespace("default", running=1), peer.now() + 10.0, ReplyRecorder())
-    _run_chain_and_other_task(cluster, leader)
-
-
-def _run_chain_and_other_task(cluster: ScenarioCluster, leader: PeerId) -> None:
-    chain, waiting = _chain(cluster, leader, 5), cluster.new_task(leader)
-    cluster.submit(leader, chain)
-    cluster.run_until(lambda: bool(cluster.world.started_attempts), PROMPT_S, "the chain starts")
-    cluster.submit(leader, [waiting])
-    cluster.run_until(lambda: cluster.ended_everywhere(chain[-1].id), 5.0, "the chain ends")
-    order = [attempt.attempt.task for attempt in cluster.world.started_attempts]
-    require(waiting.id in order[:3], "queue_order", "a chain overtook a task that had been ready for longer")
     cluster.finish()

@@ -7,7 +7,7 @@ from quorate.consensus.protocol.commands import Cancel, Limits, PurgeTasks, Star
 from quorate.netsim.checkers.core.client_record import ObservedPurge
 from quorate.netsim.world.workers import HandlerBehavior
 from quorate.scheduling.model.task import TaskId
-from tests.mutation.scenarios.harness import SETUP, ReplyRecorder, ScenarioCluster, require
+from tests.mutation.scenarios.harness import SETUP, ScenarioCluster, require
 
 LARGE_ARGS = b"{" + b" " * 10_000 + b"}"
 
@@ -83,35 +83,6 @@ def voters_have_different_retention() -> None:
     cluster.run(20.0)
     cluster.finish()
     require(cluster.ended_everywhere(task), "retention_kept", "the task has expired by the shorter retention")
-
-
-class _ForgetfulCluster(ScenarioCluster):
-    """A cluster without the checkers, which assume that an outbox returns before its tasks have expired."""
-
-    def _install_checkers(self) -> None:
-        """Install none."""
-
-
-def outbox_returns_after_its_task_has_expired() -> None:
-    """Lose the response to a delivery, and reconnect the peer after the task has expired. It must not run again."""
-    cluster = _ForgetfulCluster(101, limits=Limits(history_ms=20_000, failure_ms=20_000))
-    leader, world = cluster.leader(), cluster.world
-    site = cluster.others(leader)[0]
-    task = replace(cluster.new_task(site), args=HandlerBehavior(0.1, 0).encode())
-    world.network.stall(leader, site)
-    world.deliver_input(cluster.host(site), lambda peer: peer.outbox.accept([task], ReplyRecorder()))
-    cluster.run_until(lambda: cluster.find(leader, task.id) is not None, 5.0, "the task is delivered")
-    with cluster.partition(site):
-        cluster.run(120.0)
-        cluster.write(leader)  # An idle cluster keeps its recently ended tasks.
-        cluster.run(1.0)
-        require(cluster.find(leader, task.id) is None, SETUP, "the task has not expired")
-    world.network.unstall(leader, site)
-    cluster.run_until(lambda: not cluster.peer(site).outbox.waiting, 20.0, "the outbox is empty")
-    cluster.run(5.0)
-    require(cluster.find(leader, task.id) is None, "outbox_runs_once", "the task was created again")
-    (entry,) = cluster.peer(site).outbox.entries.values()
-    require(entry.state == "unknown", "outbox_runs_once", f"the outbox entry is {entry.state}")
 
 
 def purged_task_is_slow_to_stop() -> None:

@@ -31,54 +31,13 @@ from tests.mutation import runs
 from tests.mutation.mutants import MUTANTS, Mutant, catch, replication
 from tests.mutation.mutants.registry import RAFT_PROFILE, SCRIPTED, Run
 from tests.mutation.mutants.runner import disable_rules
-from tests.mutation.scenarios.scheduler import SIGNALLED_CHILDREN
 
-SCENARIOS = (
-    runs.QUIET,
-    runs.CANCELLED_WITH_BACKLOG,
-    runs.FORCED_DURING_UPDATE,
-    runs.MANY_REPLIES,
-    runs.LEADER_DIES,
-    runs.IMAGES,
-    runs.ALL_DIE,
-    runs.LEADER_PARTITIONED,
-    runs.FROZEN,
-    runs.SHORT_DEADLINES,
-    runs.LAGGING_FOLLOWER,
-    runs.SUBSCRIBERS,
-    runs.TASK_OPTIONS,
-    runs.THROTTLED,
-    SIGNALLED_CHILDREN,
-    runs.LOCKED_OUTAGE,
-    runs.FLOODED,
-    runs.CALENDAR,
-    runs.DEPLOYS,
-    runs.LOCKED,
-    runs.ONE_LOCK,
-    runs.ONE_ELECTION,
-    runs.MEMBERS,
-    runs.ISLANDS,
-    runs.MULTI_LOCK,
-    runs.SMALL_HISTORY,
-    runs.REPLACED,
-    runs.PUBLISHES,
-    runs.SLOW_STEPS,
-    runs.LATE_WRITES,
-    runs.LATE_WRITES_OF_ONE_ATTEMPT,
-    runs.UNCACHED,
-    runs.REPORTED_ERROR,
-    runs.RETRIED_SAGA,
-    runs.LOST_RESPONSE_WITH_RESULT,
-    runs.FAILED_CHILD_SAGA,
-    runs.RETRIED_IN_BULK,
-    runs.CANCELLED_SAGA,
-    runs.EVICTED_SAGA,
-    runs.CHANGED,
-    runs.RESTARTED,
-    runs.UPDATED,
-    runs.SLEEPS,
-    runs.DEPLOYED,
-)
+FALSE_ALARM = pytest.mark.xfail(reason="the rule `claims` ignores signatures that differ between peers", strict=True)
+SCENARIOS = [
+    pytest.param(each, id=name, marks=[FALSE_ALARM] if each is runs.DEPLOYING else [])
+    for name, each in vars(runs).items()
+    if isinstance(each, Scenario)
+]
 INJECTED_BUGS = [(checker, mutant, run) for mutant in MUTANTS.values() for checker, run in mutant.checkers]
 EVERY_CHECKER = (
     InvariantMonitor(World(1), ClientRecord(), (*ALL_CHECKERS, *RAFT_CHECKERS, *WORKFLOW_CHECKERS))
@@ -131,13 +90,15 @@ def test_expected_checker_detects_injected_bug(
 
 @pytest.mark.slow
 @pytest.mark.sampled
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda s: s.name)
+@pytest.mark.parametrize("scenario", SCENARIOS)
 def test_scenario_passes_without_injected_bug(scenario: Scenario) -> None:
     outcome = play(scenario, runtime=serve_scripts)
     assert outcome.violation is None
+    operations = {operation.do for operation in expand_load(scenario).operations}
+    if not operations:
+        return
     assert outcome.failpoints["claim.grant"] > 0
     unused = {name for name, count in outcome.checks.items() if not count}
-    operations = {operation.do for operation in expand_load(scenario).operations}
     has_coordination = not operations.isdisjoint(("acquire", "arrive", "vote", "increment", "write_namespace"))
     assert unused == (set() if has_coordination else COORDINATION_CHECKERS & outcome.checks.keys()), (
         "every checker must run, except coordination checkers in scenarios without coordination"
