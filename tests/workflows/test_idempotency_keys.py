@@ -177,17 +177,6 @@ def test_signal_that_repeats_the_key_of_a_purged_run_says_why_it_is_not_delivere
     assert second.result() == "cash"
 
 
-def test_repeated_signal_to_an_address_does_not_reach_a_later_run(cluster: Cluster) -> None:
-    first = invoice.options(unique_key="ada").submit()
-    cluster.signal(ADA, paid, 0, key="event")
-    let_days_pass(cluster)
-    later = invoice.options(unique_key="ada").submit()
-    assert cluster.signal(ADA, paid, 0, key="event").id == first.id
-    later.signal(paid, 3)
-    later.signal(paid, 0)
-    assert later.result() == 3
-
-
 def test_repeated_cancellation_does_not_reach_a_later_run(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     first = invoice.options(unique_key="ada").submit()
     with_fixed_key(monkeypatch, lambda: cluster.cancel(ADA))

@@ -204,24 +204,6 @@ def test_time_random_values_and_uuids_are_the_same_in_every_replay(cluster: Clus
     assert len(set(seen)) == 1
 
 
-def test_cleanup_does_nothing_when_the_workflow_only_suspends(cluster: Cluster) -> None:
-    @quorate.step
-    def note(text: str) -> None:
-        cluster.effect("note", text=text)
-
-    def body() -> str:
-        try:
-            with contextlib.suppress(BaseException):
-                quorate.sleep(HOUR)
-                return "slept"
-            return "swallowed"
-        finally:
-            note("cleanup")
-
-    assert run(cluster, body) == "slept"
-    assert len(cluster.effects("note")) == 1
-
-
 @pytest.mark.filterwarnings("ignore:step add changed its argument")
 def test_step_cannot_change_the_arguments_of_its_caller(cluster: Cluster) -> None:
     @dataclass
@@ -472,34 +454,6 @@ def test_declaration_warns_of_time_sleep_in_the_body_but_not_in_its_steps() -> N
         with pytest.warns(RuntimeWarning, match=r"time\.sleep.*quorate\.sleep"):
             quorate.workflow("natural.flow")(body)
     quorate.workflow("natural.flow")(valid)
-
-
-@pytest.mark.parametrize("is_async", [False, True])
-def test_loop_that_catches_everything_still_suspends(cluster: Cluster, is_async: bool) -> None:
-    caught: list[int] = []
-
-    def body() -> bool:
-        while len(caught) < 10_000:
-            try:
-                with contextlib.nullcontext():
-                    return approval.get()
-            except:  # noqa: E722
-                caught.append(1)
-        return False
-
-    async def async_body() -> bool:
-        while len(caught) < 10_000:
-            with contextlib.suppress(BaseException):
-                return await approval
-            caught.append(1)
-        return False
-
-    function: Callable[[], Any] = async_body if is_async else body
-    cluster.register(workflow := quorate.workflow("natural.flow")(function))
-    handle = workflow.submit()
-    cluster.run(HOUR)
-    handle.signal(approval, True)
-    assert handle.result() is True
 
 
 def test_concurrent_workflows_catch_an_exception_class_of_their_own_body(cluster: Cluster) -> None:

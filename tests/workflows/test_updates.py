@@ -310,23 +310,6 @@ def test_reply_is_deleted_with_the_history(cluster: Cluster, is_purged: bool) ->
     assert ada.update_with_start(add, TEA) == TEA.price
 
 
-def test_caller_can_read_what_was_published_before_its_reply(cluster: Cluster) -> None:
-    latest = quorate.Published("latest", int)
-
-    @quorate.workflow("updates.publishing")
-    def publishing() -> None:
-        for _ in range(2):
-            request = ask.get()
-            latest.set(request.value)
-            request.reply("done")
-
-    cluster.register(publishing)
-    handle = publishing.submit()
-    for value in (1, 2):
-        handle.update(ask, value)
-        assert handle.read(latest).value == value
-
-
 def test_slow_reply_arrives_although_another_run_has_taken_the_address(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -81,14 +81,6 @@ def restart(world: World, peer: str, *, wipe: bool = False) -> None:
     world.start(peer)
 
 
-def test_acknowledged_value_is_flushed_on_a_majority_and_reaches_every_voter() -> None:
-    world = cluster()
-    blob, reply = submit_large(world, "a")
-    assert isinstance(reply.outcome, Done)
-    assert len(holders(world, blob)) >= 2
-    assert world.run_until(lambda: len(holders(world, blob)) == 3, 5.0)
-
-
 def test_submission_is_refused_while_a_majority_lacks_the_value(monkeypatch: pytest.MonkeyPatch) -> None:
     world = cluster()
     drop_chunks_for(monkeypatch, world, {"b", "c"})

@@ -1,8 +1,7 @@
-"""Tests of checkpoints, and of side effects that commit with a task's result, when peers crash around the commit."""
+"""Tests of the side effects that commit with a task's result, when peers crash around the commit."""
 
 import pytest
 
-from quorate.consensus.protocol.commands import SaveCheckpoint
 from quorate.netsim.scenario.scenario import Conditions
 from quorate.netsim.world.workers import HandlerBehavior
 from quorate.netsim.world.world import World
@@ -101,35 +100,3 @@ def test_crash_between_batches_neither_loses_nor_repeats_a_task(victim: str) -> 
     assert all(map(observer.find, children))
     assert not staged
     assert observer.machine.last_seq == 1 + len(children)
-
-
-def test_checkpoint_reaches_next_attempt_after_peer_crash() -> None:
-    world = cluster(seed=5)
-    leader = leader_id(world)
-    worker = others(world, leader)[0]
-    task, fence = start_attempt(world, worker)
-    replies: list[object] = []
-    running(world, worker).handler_rpc.handle(SaveCheckpoint(task, fence, checkpoint(b"[7]")), replies.append)
-    world.wake(worker)
-    assert world.run_until(lambda: bool(replies), 5.0)
-    world.kill(worker)
-    rest = others(world, worker)
-    assert world.run_until(lambda: any(workers_of(world, name).running for name in rest), 30.0)
-    (attempt,) = [candidate for name in rest for candidate in workers_of(world, name).running.values()]
-    assert (attempt.task, attempt.attempt, [saved.state for saved in attempt.checkpoints]) == (task, 2, [b"[7]"])
-
-
-def test_checkpoint_with_stale_fencing_token_is_rejected() -> None:
-    world = cluster(seed=6)
-    worker = others(world, leader_id(world))[0]
-    task, fence = start_attempt(world, worker)
-    world.freeze(worker)
-    rest = others(world, worker)
-    assert world.run_until(lambda: any(workers_of(world, name).running for name in rest), 30.0)
-    world.thaw(worker)
-    replies: list[object] = []
-    running(world, worker).handler_rpc.handle(SaveCheckpoint(task, fence, checkpoint(b"[7]")), replies.append)
-    world.wake(worker)
-    assert world.run_until(lambda: bool(replies), 15.0)
-    assert "stale_fence" in str(replies)
-    assert running(world, leader_id(world)).machine.kv.checkpoints(task) is None

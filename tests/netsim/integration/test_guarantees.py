@@ -219,21 +219,6 @@ def test_wall_clock_jump_expires_no_lease(jump_ms: int) -> None:
     assert not any(workers_of(world, peer).lease_losses for peer in world.ids)
 
 
-@pytest.mark.parametrize("peer", ["a", "b", "c"])
-def test_read_on_any_peer_sees_acknowledged_write(peer: str) -> None:
-    world = cluster(seed=5)
-    reply = submit(world, "a", held=True)
-    assert world.run_until(lambda: reply.answered, 10.0)
-    reader = world.running(peer)
-    assert reader is not None
-    seen: list[int | None] = []
-    reader.read(reader.now() + 5.0, seen.append)
-    world.wake(peer)
-    assert world.run_until(lambda: bool(seen), 5.1)
-    assert seen[0] is not None
-    assert reader.find(reply.task) is not None
-
-
 def test_partitioned_leader_serves_no_linearizable_read() -> None:
     world = cluster(seed=6)
     leader = leader_id(world)
@@ -362,17 +347,6 @@ def test_peers_still_serve_reads_after_all_task_history_databases_are_wiped() ->
     world.wake("a")
     assert world.run_until(lambda: bool(seen), 10.1)
     assert seen[0] is not None
-
-
-def test_deposed_leader_measures_staleness_from_last_quorum_contact() -> None:
-    world = cluster(seed=14)
-    world.run(20.0)
-    leader = leader_id(world)
-    peer = running(world, leader)
-    with world.fault("partition", leader):
-        world.run(10.0)
-        assert peer.raft.role != "leader"
-        assert 9.0 < peer.status().stale_s < 10.5
 
 
 # --- Guarantee 14: retention

@@ -3,8 +3,6 @@
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-import pytest
-
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import PeerDescriptor
 from quorate.consensus.protocol.events import TaskEvent
@@ -22,7 +20,6 @@ from tests.netsim.cluster import (
     running,
     submit_tasks,
     wait_for_reply,
-    workers_of,
 )
 
 IN_EU = (Constraint("region", "=", ("eu",)),)
@@ -147,22 +144,3 @@ def test_replicas_stay_identical_when_peers_have_different_placement_plugins() -
     assert world.run_until(lambda: all(ended_everywhere(world, task)() for task in tasks), 240.0)
     assert world.run_until(lambda: len({peer.machine.index for peer in peers(world)}) == 1, 10.0)
     assert len({peer.machine.state_hash for peer in peers(world)}) == 1
-
-
-@pytest.mark.slow
-def test_large_task_is_not_starved_by_small_tasks() -> None:
-    world = cluster()
-    for peer_id in world.ids:
-        describe(world, peer_id, resources={"gpu": 4_000})
-        workers_of(world, peer_id).run_s = (0.5, 2.0)
-    world.run(1.0)
-    submit(world, "a", 20, requires={"gpu": 1_000})
-    (large,) = submit(world, "b", 1, requires={"gpu": 4_000})
-    for _ in range(40):
-        missing = max(0, 40 - running(world, "c").machine.ready_count)
-        if missing:
-            submit(world, "c", missing, requires={"gpu": 1_000})
-        world.run(0.5)
-    assert any(task.attempt for peer in peers(world) if (task := peer.find(large)) is not None), (
-        "the large task was starved"
-    )

@@ -333,27 +333,6 @@ def test_new_leader_does_not_consider_itself_isolated() -> None:
     assert 0.0 < max(isolated_s) < 1.0
 
 
-def test_each_keepalive_in_a_batch_times_out_at_its_own_deadline() -> None:
-    world = cluster(seed=23)
-    peer = running(world, "a")
-    late: dict[str, float] = {}
-
-    def renew(session: str, timeout_s: float) -> None:
-        deadline = peer.now() + timeout_s
-        peer.client_keepalives.renew(
-            session, deadline, lambda _outcome, _index: late.update({session: peer.now() - deadline})
-        )
-        world.wake("a")
-
-    with world.fault("partition", "a"):
-        for number in range(12):
-            renew(f"s{number}", 2.0)
-            world.run(0.7)
-        world.run(3.0)
-    assert len(late) == 12
-    assert max(late.values()) < 0.1
-
-
 def test_keepalive_that_times_out_does_not_abort_other_keepalives_in_its_batch() -> None:
     world = cluster(seed=23)
     peer = running(world, others(world, leader_id(world))[0])

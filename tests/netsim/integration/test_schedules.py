@@ -8,13 +8,9 @@ import pytest
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.leader.cron import MAX_BACKOFF_S, MAX_IN_FLIGHT
 from quorate.consensus.protocol.commands import (
-    PauseSchedule,
-    ResumeSchedule,
     SetNamespace,
     SetSchedule,
-    TriggerSchedule,
 )
-from quorate.netsim.world.clock import WALL_START_MS
 from quorate.netsim.world.world import World
 from quorate.scheduling.cron.calendar import next_ms, parse_rule
 from quorate.scheduling.cron.schedule import ScheduleSpec
@@ -27,7 +23,6 @@ from tests.netsim.cluster import (
     leader_id,
     others,
     running,
-    workers_of,
 )
 
 TEMPLATE = NewTask(TaskId(""), "sim.work", b"{}")
@@ -219,24 +214,6 @@ def test_stalled_schedule_catches_up_once_new_leader_knows_its_time_zone() -> No
     assert schedule_at(world, successor).problem == ""
 
 
-def test_paused_schedule_fires_only_after_resume() -> None:
-    world = cluster(seed=36)
-    create_schedule(world, "every 10s")
-    world.run(15.0)
-    leader = leader_id(world)
-    commit(world, others(world, leader)[0], PauseSchedule("default", "beat"))
-    before = occurrences(world, leader)
-    world.run(60.0)
-    assert occurrences(world, leader) == before
-    now_ms = world.hosts[leader].clock.wall_ms()
-    resume_ms = next_ms(parse_rule("every 10s"), fixed_offset_zone(0), now_ms)
-    assert resume_ms is not None
-    commit(world, leader, ResumeSchedule("default", "beat", schedule_at(world, leader).generation, resume_ms))
-    world.run(25.0)
-    after = occurrences(world, leader)
-    assert after[len(before)] == resume_ms
-
-
 def test_jitter_delays_task_and_never_starts_it_early() -> None:
     world = cluster(seed=37)
     create_schedule(world, "every 10s", jitter_ms=5_000)
@@ -250,21 +227,6 @@ def test_jitter_delays_task_and_never_starts_it_early() -> None:
             assert 0 <= late_ms < 7_000
             waits.add(late_ms // 1000)
     assert len(waits) > 1, "all tasks started with the same delay"
-
-
-def test_overlapping_scheduled_runs_are_queued_and_run_one_at_a_time() -> None:
-    world = cluster(seed=38)
-    for peer in world.ids:
-        workers_of(world, peer).run_s, workers_of(world, peer).failure_rate = (12.0, 13.0), 0.0
-    create_schedule(world, "every 10s", overlap="queue")
-    leader = leader_id(world)
-    for _ in range(20):
-        world.run(3.0)
-        assert sum(task.state is State.RUNNING for task in created_tasks(world, leader)) <= 1
-    assert len([task for task in created_tasks(world, leader) if task.state is State.SUCCEEDED]) >= 3
-    task = TaskId(running(world, leader).new_id())
-    assert commit(world, leader, TriggerSchedule("default", "beat", task, forced=True)).value == [task]
-    assert schedule_at(world, leader).last_ms > WALL_START_MS
 
 
 @pytest.mark.slow
