@@ -152,7 +152,7 @@ def test_documented_transitions_match_state_machine() -> None:
 
 
 def test_docs_list_a_test_and_an_injected_bug_for_every_guarantee() -> None:
-    rows = re.findall(r"^\| (\d+)[^|]* \| (.*) \| (.*) \|$", read("docs/concepts/simulation.md"), re.MULTILINE)
+    rows = re.findall(r"^\| (\d+)\. [^|]* \| (.*) \| (.*) \|$", read("docs/concepts/simulation.md"), re.MULTILINE)
     node_tests = ("http/test_mutants.py", "http/test_access_matrix.py", "security/test_tenant_isolation.py")
     sources = [*(ROOT / "tests/mutation").rglob("*.py"), *(ROOT / "tests/node" / name for name in node_tests)]
     existing = set().union(*map(definitions, sources))
