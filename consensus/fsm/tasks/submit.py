@@ -497,12 +497,12 @@ def _link_to_unique_key(store: Store, task: Task) -> None:
         return
     if (latest := _holder_of(store, key)) is None:
         return
-    holder = store.tasks.records[latest]
-    # Note in a debounced holder that it has a successor. If the holder fails, its manual retry is then rejected,
-    # because it would run outdated arguments after this task.
-    if holder.options is not None and holder.options.debounce_ms:
-        store.tasks.touch(latest)
-        runtime_of(holder).successor_seq = task.seq
+    # Note in each debounced holder that it has a successor. If the holder fails, its manual retry is then rejected,
+    # because it would run outdated arguments after this task. The latest holder may be an older task's manual retry.
+    for holder in [store.tasks.records[latest], *[store.by_seq[seq] for seq in store.unique_keys.holders.get(key, ())]]:
+        if holder.options is not None and holder.options.debounce_ms:
+            store.tasks.touch(holder.id)
+            runtime_of(holder).successor_seq = task.seq
     # If a manual retry waits for the key, this task joins the queue behind it. It also queues if the key has several
     # holders, because it depends only on the latest, whose failure handler can end before an earlier holder.
     if key in store.unique_keys.waiting or len(store.unique_keys.holders[key]) > 1:

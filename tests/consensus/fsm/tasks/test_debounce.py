@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.consensus.protocol.commands import Claim, Limits, RetryTask, SetLimits, Submit, WithdrawClaim
+from quorate.consensus.protocol.commands import Claim, Limits, Refused, RetryTask, SetLimits, Submit, WithdrawClaim
 from quorate.consensus.protocol.commands.resources import SetNamespace
 from quorate.scheduling.model.options import HandlerCall, Throttle
 from quorate.scheduling.model.task import NewTask, Retry, TaskOptions
@@ -91,6 +91,19 @@ def test_retry_with_older_arguments_cannot_follow_the_next_task(log: LogHarness)
     log.claim(1)
     log.fail(1)
     log.rejected(RetryTask(id_of(1)), "superseded_task")
+
+
+def test_next_task_supersedes_a_debounced_one_behind_which_a_retry_waits(log: LogHarness) -> None:
+    log.submit(new(9, options=TaskOptions(unique_key="u")))
+    log.claim(9)
+    log.fail(9)
+    start_first(log)
+    assert not isinstance(log.retry_from_history(9), Refused)
+    log.submit(debounced(2))
+    log.cancel(2)
+    log.fail(1)
+    log.wait(0)
+    log.rejected(RetryTask(id_of(1), lookup_index=log.machine.index), "superseded_task")
 
 
 def test_task_whose_claim_was_withdrawn_is_replaced(log: LogHarness) -> None:
