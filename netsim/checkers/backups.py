@@ -4,8 +4,8 @@ The checker keeps its own record of the state hashes and of all rows, from what 
 checkers continue after a restore or a recovery, and so cover the restored and the new work.
 
 Invariants:
-- A download fails only if its peer stops. A complete one passes verification, and has every entry that was committed
-  before it began.
+- A download fails only if its peer stops, or has not received a value before the others delete it. A complete one
+  passes verification, and has every entry that was committed before it began.
 - Its state has the hash that the replicas had at its index.
 - It has exactly the rows that this state retains, and every blob to which this state or one of those rows refers.
 - The first peer of a restored or recovered cluster starts with the state at its index and with the whole history.

@@ -83,6 +83,7 @@ class BackupDownload:
             return
         self._stream = stream
         self._chunks = stream.chunks()
+        self._local_at_start = set(self._peer.replica.blobs.local)
         if self._pause_s is not None:
             self._world.record("backup_begins", self._host.id, index=stream.header.index)
         elif not self._peer.replica.blobs.local >= self._peer.machine.blobs.records.keys():
@@ -105,6 +106,12 @@ class BackupDownload:
                 )
             return
         stream.close()
+        blob = stream.next_blob
+        # A new peer can lack a value that the others delete after the backup's index. It then asks for another try.
+        was_never_held = blob not in self._local_at_start and blob not in self._peer.machine.blobs.records
+        if blob and blob in stream.failure and was_never_held:
+            self._end(None)
+            return
         data = b"".join(self._received)
         backup = ObservedBackup(self._host.id, self._committed, stream.header.index, data, stream.failure)
         self._world.backups.append(backup)
