@@ -244,6 +244,7 @@ class PeerSessions(Rule):
         for name, declaration in declared.items():
             handler = model.machine.handlers[name]
             self.require(handler.declared == declaration, "the new declaration of {} is not in effect", name)
+            model.has_versions |= any(other.signature != declaration.signature for other in handler.differing.values())
             if handler.throttle != throttles[name]:
                 model.throttle_changes[name] = model.store.now.seq
         for other in model.sessions:

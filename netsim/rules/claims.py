@@ -235,9 +235,10 @@ class Claims(Rule):
         if task.throttle is not None:
             self._put_limits((task.request.namespace, task.throttle.key), task.throttle)
 
-    def _adopt_limits(self, task: TaskModel) -> None:
-        """Copy the limits after an offline result, which sets them only if it revives its task."""
-        for key in [(task.request.namespace, each.key) for each in (task.throttle, task.options.throttle) if each]:
+    def _adopt_limits(self, task: TaskModel, changed: Task) -> None:
+        """Copy the limits after an offline result or a staged task has changed a task, and possibly its limits."""
+        named = task.throttle, task.options.throttle, changed.throttle
+        for key in [(task.request.namespace, each.key) for each in named if each]:
             if record := self.model.store.throttles.records.get(key):
                 self._put_limits(key, Throttle(record.key, record.running, record.starts, record.per_ms))
 
@@ -254,13 +255,13 @@ class Claims(Rule):
         model, task = self.model, self.model.tasks[event.task]
         while event.kind == "running" and task in self._claimed:
             self._adopt_throttle(self._claimed.pop(0))
-        if event.kind == "failing" and task in self._unready:
+        if task in self._unready:
             self._adopt_if_claimed(task)
         key = task.request.namespace, task.throttle.key if task.throttle else ""
-        if event.kind in ("submitted", "retried", "debounced"):
+        if event.kind == "reconciled" or (event.kind == "debounced" and task.is_adopted):
+            self._adopt_limits(task, event.record)
+        elif event.kind in ("submitted", "retried", "debounced"):
             self._set_limits(task)
-        elif event.kind == "reconciled":
-            self._adopt_limits(task)
         if (
             event.kind == "withdrawn"
             and task.queued_throttle

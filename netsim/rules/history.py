@@ -137,7 +137,7 @@ class History(Rule):
     def _list_results(self, target: c.PurgedTask) -> tuple[str, ...]:
         model = self.model
         task, end_seq = model.tasks.get(target.id), target.rows[0].last_seq
-        if task is None or task.row is None:
+        if task is None or task.row is None or not task.has_ended:
             return ("not_ended",) if task else ("not_found",)
         if model.dependents.get(task.id):
             return ("needed",)

@@ -201,6 +201,9 @@ class TaskLifecycle(Rule):
         task.seq = event.record.seq
         task.throttle = task.options.throttle
         task.total_at = task.options.total_timeout_ms and model.elapsed + task.options.total_timeout_ms
+        # A retry that arrives before a failed workflow has cancelled its children counts as preceding the failure.
+        if task.parent and (abandoned := model.store.workflows.abandoned.records.get(task.parent)):
+            task.is_orphan |= task.id in abandoned.to_cancel
         if request.key:
             model.keys[request.namespace, request.key] = KeyUse(task.id, request.digest)
         if task.unique_key:

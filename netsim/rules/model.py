@@ -285,7 +285,7 @@ class Model:
         """The thousandths of a task that each namespace could submit, and when."""
         self.last_fence = 0
         self.has_versions = False
-        """Whether any peer has offered several versions of a handler."""
+        """Whether any peer has offered several versions of a handler, or another signature than a live peer."""
 
         self.clients: dict[str, Client] = {}
         self.lease_requests = Counter[str]()

@@ -32,12 +32,7 @@ from tests.mutation.mutants import MUTANTS, Mutant, catch, replication
 from tests.mutation.mutants.registry import RAFT_PROFILE, SCRIPTED, Run
 from tests.mutation.mutants.runner import disable_rules
 
-FALSE_ALARM = pytest.mark.xfail(reason="the rule `claims` ignores signatures that differ between peers", strict=True)
-SCENARIOS = [
-    pytest.param(each, id=name, marks=[FALSE_ALARM] if each is runs.DEPLOYING else [])
-    for name, each in vars(runs).items()
-    if isinstance(each, Scenario)
-]
+SCENARIOS = [pytest.param(each, id=name) for name, each in vars(runs).items() if isinstance(each, Scenario)]
 INJECTED_BUGS = [(checker, mutant, run) for mutant in MUTANTS.values() for checker, run in mutant.checkers]
 EVERY_CHECKER = (
     InvariantMonitor(World(1), ClientRecord(), (*ALL_CHECKERS, *RAFT_CHECKERS, *WORKFLOW_CHECKERS))
