@@ -4,10 +4,11 @@ from quorate.consensus.fsm.reconciliation import conflicts, episodes
 from quorate.consensus.fsm.records.conflicts import ConflictRecord
 from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.protocol import commands as c
+from quorate.conversion.blobs import find_blobs
 from quorate.netsim.rules.model import CANCELLED, FAILED, RUNNING, SUCCEEDED, Model, TaskModel
 from quorate.netsim.rules.rule import Contract, Rejections, Rule, contract, permitted_if
 from quorate.scheduling.model.runtime import EMPTY_RUNTIME
-from quorate.scheduling.model.task import TERMINAL_STATES, Task
+from quorate.scheduling.model.task import TERMINAL_STATES, Task, all_arguments
 from quorate.scheduling.model.types import TaskId
 
 INTERRUPTIONS = ("TimeoutError", "TotalTimeout", "StagedRefused", "ProcessDied")
@@ -49,17 +50,20 @@ class Conflicts(Rule):
             return "rejected" if refusal.code == "cross_shard" else ""
         if task is None:
             return "imported" if result.new and result.task not in self.model.machine.tombstones else "gone"
+        if stamp := (task.runtime or EMPTY_RUNTIME).island_stamp:
+            is_same = (task.peer, stamp) == (result.peer, max(1, result.ended_stamp))
+        else:
+            state = FAILED if isinstance(result.ops[0], c.SetError) else SUCCEEDED
+            is_same = result.fence > 0 and (task.fence, task.state) == (result.fence, state)
+        blobs = find_blobs(all_arguments(task) + (task.result or b""))
+        if not (is_same or self.model.machine.blobs.records.keys() >= set(blobs)):
+            return "gone"
         if result.new and task.id != result.task and task.digest != result.new.digest:
             return "key_reused"
         if task.state is RUNNING:
             return "adopted" if task.fence == result.fence else "running"
         if task.state not in TERMINAL_STATES:
             return "ended" if task.is_in_failure_handler else "adopted"
-        if stamp := (task.runtime or EMPTY_RUNTIME).island_stamp:
-            is_same = (task.peer, stamp) == (result.peer, max(1, result.ended_stamp))
-        else:
-            state = FAILED if isinstance(result.ops[0], c.SetError) else SUCCEEDED
-            is_same = result.fence > 0 and (task.fence, task.state) == (result.fence, state)
         if is_same or task.state is not CANCELLED:
             return "duplicate" if is_same else "ended"
         return "deadline" if task.reason == "deadline" else "cancelled"

@@ -23,6 +23,7 @@ from quorate.consensus.fsm.records.conflicts import (
     ReconciliationRecord,
 )
 from quorate.consensus.fsm.records.core import unpack_task
+from quorate.consensus.fsm.resources.blobs import blobs_in
 from quorate.consensus.fsm.resources.priority import attempt_end_stamp
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import encode
@@ -32,7 +33,7 @@ from quorate.consensus.protocol.commands import SetError, SetResult
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
 from quorate.scheduling.messages import Detail
 from quorate.scheduling.model.options import PartitionOptions
-from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
+from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId, all_arguments
 
 
 class TaskMatch(msgspec.Struct, frozen=True):
@@ -56,6 +57,10 @@ def match_task(store: Store, offline_result: OfflineResult) -> TaskMatch:
         # tombstone. `find_in_state` returns None for a tombstone that holds only a result for dependents.
         is_new = offline_result.new is not None and offline_result.task not in store.history.tombstones.records
         return TaskMatch(None, None if is_new else "gone")
+    # A full history can delete a task's blobs right after it has ended. A conflict must not keep references to them.
+    blobs = blobs_in(all_arguments(task), task.result) if task.state in TERMINAL_STATES else []
+    if any(blob not in store.blobs.records for blob in blobs) and not _is_end_of(task, offline_result):
+        return TaskMatch(None, "gone")
     if offline_result.new is not None and task.id != offline_result.task and task.digest != offline_result.new.digest:
         return TaskMatch(task, "key_reused")  # The idempotency key has led to a task with a different request.
     if task.state in TERMINAL_STATES:
@@ -163,7 +168,7 @@ def create(
         _island_side(offline_result),
         None if task is None else cluster_side(task),
         store.now.stamp,
-        offline_result=offline_result,
+        offline_result=msgspec.structs.replace(offline_result, record=b""),
         record=encode(task) if task is not None and task.state in TERMINAL_STATES else b"",
         options=options,
         phase="needs_intervention",  # The caller then applies the policy, which can change this.

@@ -1,6 +1,7 @@
 """Tests of the blob registry: what keeps a blob, and when it is deleted."""
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.resources.blobs import UPLOAD_MS
 from quorate.consensus.protocol.commands import (
@@ -12,10 +13,11 @@ from quorate.consensus.protocol.commands import (
     SetLimits,
     Submit,
 )
-from quorate.conversion.blobs import identify
+from quorate.conversion.blobs import find_blobs, identify
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
-from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
+from tests.consensus.fsm.harness import LogHarness, check_invariants, encode, id_of, new
+from tests.consensus.fsm.reconciliation import builders as islands
 from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
 BLOBS = [identify("default", bytes([number]) * 1_000) for number in range(6)]
@@ -59,6 +61,18 @@ def test_blobs_of_a_finished_task_expire_with_the_history(log: LogHarness) -> No
     assert log.machine.next_due()[0] == pytest.approx(log.machine.elapsed + 1_000, abs=100)
     log.wait(1_000)
     assert stored(log) == []
+
+
+def test_conflict_does_not_keep_a_task_whose_blob_has_left_the_history(log: LogHarness) -> None:
+    log.done(SetLimits(Limits(history_rows=1)))
+    upload(log, 0)
+    log.submit(new(1, args=refer(0)), new(2), new(3))
+    for number in (1, 2, 3):
+        log.run(number)
+    assert stored(log) == []
+    islands.upload(log, replace(islands.offline_result(1), record=encode(log.row(1))))
+    (conflict,) = log.machine.reconciliation.conflicts()
+    assert (conflict.cause, find_blobs(conflict.values)) == ("gone", [])
 
 
 def test_purge_keeps_a_blob_that_was_uploaded_again(log: LogHarness) -> None:
