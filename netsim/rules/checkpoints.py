@@ -7,7 +7,7 @@ from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.conversion.blobs import value_size
 from quorate.netsim.rules.model import CANCELLED, RUNNING, SUCCEEDED, Model, TaskModel
 from quorate.netsim.rules.outcomes import change
-from quorate.netsim.rules.rule import Contract, Effects, Rejections, Rule, add_rejections, contract
+from quorate.netsim.rules.rule import Contract, Effects, Rejections, Rule, add_rejections, contract, permitted_if
 from quorate.scheduling.model.effects import Checkpoint, checksum_of
 from quorate.scheduling.model.types import TaskId
 
@@ -91,7 +91,12 @@ class Checkpoints(Rule):
         if task is not None and task.state is SUCCEEDED:
             yield {"already_ended.checkpoint": True, "unknown_checkpoint": None}
             return
-        yield {"unknown_checkpoint": is_missing or command.number not in saved.states}
+        # A result from a minority partition can revive a task that has succeeded. Its old checkpoints stay final.
+        was_revived = permitted_if(task is not None and task.was_adopted)
+        yield {
+            "unknown_checkpoint": is_missing or command.number not in saved.states,
+            "already_ended.checkpoint": was_revived,
+        }
         assert task is not None
         saved.rejected.discard(command.number)
         saved.chosen, saved.chosen_at = command.number, model.store.now.fence

@@ -210,8 +210,9 @@ class TaskLifecycle(Rule):
             self._join_key(task, is_new=event.kind == "submitted")
         for dependent in model.dependents.get(task.id, ()):
             model.live[dependent].unnoticed_failures.discard(task.id)
+        for dependency in request.after:  # The dependency may be created later in the same step.
+            model.dependents[dependency][task.id] = None
         for each in model.iter_dependencies(task):
-            model.dependents[each.id][task.id] = None
             if each.has_ended and each.state is not SUCCEEDED and not request.run_after_failure:
                 task.unnoticed_failures.add(each.id)
         # A task may also wait briefly for a dependency that has ended, until the earlier dependents have been told.

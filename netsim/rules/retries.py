@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from msgspec import msgpack
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.records.core import unpack_task
 from quorate.consensus.protocol import commands as c
 from quorate.netsim.rules import signals
 from quorate.netsim.rules.lifecycle import refresh_dependencies
@@ -192,7 +192,7 @@ class ManualRetries(Rule):
         model = self.model
         rejections: Rejections = {"stale_lookup": permitted_if(model.is_lookup_stale(command.lookup_index))}
         if model.store.find_task(command.task) is None:
-            if task is None or task.row is None or command.record != msgpack.encode(task.row):
+            if task is None or task.row is None or not command.record or unpack_task(command.record) != task.row:
                 # The record is missing, outdated or corrupt. Only the last may be accepted, if it looks valid.
                 codes = (
                     "not_found.task",

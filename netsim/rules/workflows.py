@@ -429,8 +429,9 @@ class Workflows(Rule):
         events = [entry.event for entry in entries if not isinstance(entry.event, j.Signalled | j.SignalsWithdrawn)]
         actual = Counter(map(summarize, events))
         # A result from a minority partition can replace the outcome of a child within the step that reports it.
+        # It can also revive a plain task that has received signals before its handler was declared.
         calls = [model.tasks.get(event.call) for event in events if isinstance(event, j.Ended)]
-        if actual != journal.owed and not any(child and child.was_adopted for child in calls):
+        if actual != journal.owed and not any(each and each.was_adopted for each in (task, *calls)):
             difference = f"has the entries {list(actual - journal.owed)}, and lacks {list(journal.owed - actual)}"
             raise self.violation(f"the journal of workflow {task.id} {difference}")
         for event in events:
