@@ -343,6 +343,10 @@ class Schedules(Rule):
         old, self._schedules = self._schedules, {}
         for record in self.model.machine.schedules.records.values():
             schedule = old.get(record.full_name) or Schedule(record.namespace, record.name, record.spec)
+            # If its last source has withdrawn it before another one declared it, the schedule is a new one.
+            if schedule.sources and not any(each.peer in schedule.sources for each in record.sources):
+                schedule.is_paused, schedule.queue = record.paused, list(record.waiting)
+                schedule.fired = schedule.fired if record.fired_spans else set()
             schedule.spec = record.spec
             schedule.sources = {each.peer: Source(each.spec, each.revision, each.outdated) for each in record.sources}
             self._schedules[record.full_name] = schedule
