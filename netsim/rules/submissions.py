@@ -109,7 +109,7 @@ class Plan(Struct):
 
     def _is_replaceable(self, holder: TaskId) -> bool:
         if holder in self.new:
-            return _is_debounced(self.new[holder])
+            return _is_debounced(self.new[holder]) and not self.new[holder].held
         task = self.model.live[holder]
         return _is_debounced(task.request) and not (task.attempts or task.state is HELD or task.is_failing)
 

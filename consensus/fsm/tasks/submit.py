@@ -292,7 +292,8 @@ def _debounce(store: Store, plan: SubmissionPlan, task: NewTask, existing: TaskI
     submission brings its own options, so it is also listed in `plan.with_options` for validation.
     """
     holder = plan.new.get(existing) or store.tasks.records[existing]
-    if not is_replaceable(holder):
+    # Replacing a task that the same request submits as held would release it.
+    if not is_replaceable(holder) or (isinstance(holder, NewTask) and holder.held):
         return False
     plan.replacements[existing] = task
     plan.with_options.append(task)

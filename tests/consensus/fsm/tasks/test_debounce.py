@@ -106,6 +106,11 @@ def test_next_task_supersedes_a_debounced_one_behind_which_a_retry_waits(log: Lo
     log.rejected(RetryTask(id_of(1), lookup_index=log.machine.index), "superseded_task")
 
 
+def test_held_task_is_not_replaced_by_a_later_one_in_its_batch(log: LogHarness) -> None:
+    assert log.submit(debounced(1, held=True), debounced(2)) == [id_of(1), id_of(2)]
+    assert (log.state(1), log.state(2)) == ("held", "blocked")
+
+
 def test_task_whose_claim_was_withdrawn_is_replaced(log: LogHarness) -> None:
     log.submit(debounced(1))
     log.wait(100)
