@@ -136,7 +136,15 @@ class DivergenceDetector:
         raft = self._replica.raft
         # A restarted peer must be able to replay its log alone, to serve stale reads and to work in an island.
         awaited = self._references if self._is_minority and not raft.is_replaying else self._awaited
-        return not awaited or any(remote[peer].applied > raft.applied_index for peer in awaited if peer in remote)
+        index = raft.applied_index + 1
+        ahead = {peer for peer in awaited if peer in remote and remote[peer].applied >= index}
+        if not ahead:
+            return not awaited
+        if raft.is_replaying or any(remote[peer].hashes.get(index) for peer in ahead):
+            return True
+        # A reference has no hash for an entry that it has replayed or has received in a snapshot. The entry would
+        # take effect unchecked, although another reference can still send its hash.
+        return ahead.issuperset(self._awaited) or not raft.log.has_command(index)
 
     def verify(self, applied: ApplyResult) -> bool:
         """Check the state after an entry. Return False if it has diverged, so that the entry must have no effect."""

@@ -95,6 +95,10 @@ class RaftLog:
         """
         return self.base_index <= index <= self._entries[-1][1]
 
+    def has_command(self, index: int) -> bool:
+        """Return whether the log has an entry at this index that goes to the state machine."""
+        return self.has(index) and self.entry(index)[0][:1] == REGULAR
+
     def term_at(self, index: int) -> int:
         return self._entries[index - self.base_index][2]
 

@@ -148,6 +148,25 @@ def test_upgraded_minority_waits_however_long_the_older_voters_lag(
     assert cluster.quarantined() == "c"
 
 
+def test_upgraded_peer_waits_for_a_hash_that_a_restarted_reference_lacks(cluster: Cluster) -> None:
+    cluster.install("c", NEXT_RELEASE)
+    world = cluster.world
+    submit(world, "a")  # A replay hashes the first entry of each second, so the faulty entry must be a later one.
+    assert world.run_until(lambda: cluster.machine("c").end_seq == 1, 1.0)
+    cluster.is_faulty, first_faulty = True, cluster.machine("c").index + 1
+    with pytest.MonkeyPatch.context() as stall:
+        for peer in "ab":
+            stall.setattr(running(world, peer).replica.divergence, "_report", lambda _peers: None)
+        for _ in range(2):  # It also hashes its last entry.
+            submit(world, "a")
+            world.run(0.15)
+        world.kill("b")
+        world.start("b")
+        world.run(0.3)
+    world.run(1.0)
+    assert (cluster.quarantined(), cluster.machine("c").index) == ("c", first_faulty)
+
+
 def test_upgraded_minority_replays_its_log_without_the_older_voters(cluster: Cluster) -> None:
     cluster.install("c", NEXT_RELEASE)
     cluster.write("c", 2)
