@@ -112,7 +112,8 @@ class AttemptOutcomes(Rule):
         assert attempt is not None
         model.stopping[command.task] = attempt._replace(needs_stack=False)
         record = model.store.find_task(command.task)
-        if attempt.needs_stack and command.stack and record and record.end_seq and record.fence == attempt.fence:
+        is_kept = record is not None and record.end_seq and model.is_retained(record)
+        if attempt.needs_stack and command.stack and record and is_kept and record.fence == attempt.fence:
             has_stack = record.error.traceback == command.stack if record.error else record.state is not CANCELLED
             self.require(has_stack, "the error of task {} lacks the stack of its handler", command.task)
         if command.has_stopped:

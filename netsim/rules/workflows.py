@@ -5,6 +5,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from quorate.consensus.fsm.history.retention import footprint_of, is_retained
 from quorate.consensus.fsm.lifecycle import timers
 from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.workflows import appends
@@ -311,7 +312,7 @@ class Workflows(Rule):
         ]
         found = [child for child in named if model.store.find_task(child.id) or child.id in command.history]
         plan.reject("stale_lookup", any(child not in found and model.is_retained(child.row) for child in named))
-        return [child for child in found if not (child.row and child.row.end_seq in model.deleted)]
+        return [child for child in found if not child.row or is_retained(model.store, footprint_of(child.row))]
 
     def on_event(self, event: Event) -> None:
         if not isinstance(event, TaskEvent):

@@ -13,9 +13,12 @@ from quorate.scheduling.model.task import Task, all_arguments, total_args_bytes
 
 def replace_row(store: Store, task: Task) -> None:
     """Store a changed copy of an ended task. Rows of the history never change, so the task gets a new one."""
+    footprint = retention.footprint_of(task)
+    if not retention.is_retained(store, footprint):
+        return  # A new row would refer to the blobs and the archive that were deleted with the old one.
     tombstone = store.history.tombstones.records.get(task.id)
     old_blob_row = store.history.blob_rows.records.get(task.end_seq)
-    retention.delete_rows(store, retention.footprint_of(task))
+    retention.delete_rows(store, footprint)
     # The new row keeps all blobs of the old one, including those of the task's archive.
     blobs = [] if old_blob_row is None else old_blob_row.blobs
     if tombstone is None:

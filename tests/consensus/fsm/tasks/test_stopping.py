@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.consensus.protocol.commands import Claim, Finish, ReportStop, SetError, SetNamespace
+from quorate.consensus.protocol.commands import Claim, Finish, Limits, ReportStop, SetError, SetLimits, SetNamespace
 from quorate.scheduling.model.options import TaskOptions, Throttle
 from quorate.scheduling.model.task import Retry, TaskError
 from tests.consensus.fsm.harness import LogHarness, check_invariants, id_of, new
@@ -58,6 +58,17 @@ def test_stack_replaces_the_record_of_a_cancelled_task() -> None:
     assert record is not None
     assert (record.state, record.error) == ("cancelled", TaskError("Cancelled", "enough", traceback="stack"))
     check_invariants(log.machine)
+
+
+def test_stack_does_not_bring_back_a_row_that_has_expired_early() -> None:
+    log = two_peers()
+    log.done(SetLimits(Limits(history_rows=1)))
+    log.submit(new(1), new(2))
+    fence = log.claim(1)
+    log.cancel(1)
+    log.cancel(2)
+    log.done(ReportStop(id_of(1), fence, "stack", False))
+    assert log.machine.end_seq == 2
 
 
 def test_stopping_attempt_uses_the_quota_but_is_not_counted_as_a_running_task() -> None:
