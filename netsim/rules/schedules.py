@@ -239,9 +239,7 @@ class Schedules(Rule):
                 schedule.queue and model.machine.schedules.get(event.namespace, event.schedule), "a run was skipped"
             )
             schedule.queue.pop(0)
-        elif (
-            isinstance(event, TaskEvent) and event.kind in ("submitted", "retried") and (name := event.record.schedule)
-        ):
+        elif isinstance(event, TaskEvent) and (name := event.record.schedule):
             if event.kind == "submitted" and name in self._schedules:
                 self._announce(self._schedules[name], event.task)
             self._runs[name][event.task] = None
