@@ -152,6 +152,8 @@ class RetriesRepeatNothing(LedgerChecker):
                 first = compensation.execution.first
                 undone = {run.call for run in runs.get(label, ()) if run.execution.first.is_same_pass(first)}
                 later = [each for each in log.executions if each.first.follows_rewind_of(first)]
+                if compensation.call not in self._effective:  # It was skipped, so that a choice may keep its call.
+                    later = [each for each in later if not self._follows_choice(each, compensation.at)]
                 used = {run.call for run in runs.get(label, ()) if run.execution in later}
                 used.update([each.results[label] for each in later if label in each.results])
                 for call in sorted(undone & used):

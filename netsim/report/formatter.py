@@ -277,5 +277,6 @@ class EventFormatter:
                 verb = "times out" if text("outcome") == "gone" else "returns"
                 return {"do": operation, "verb": verb, "outcome": describe_outcome(fields)}
             case "attempt" | "attempt_over":
-                return {"task": self._describe_task(fields), "how": text("how").replace("cancelled", "was cancelled")}
+                how = "was cancelled" if text("how") == "cancelled" else text("how")
+                return {"task": self._describe_task(fields), "how": how}
         return {}
