@@ -379,6 +379,8 @@ class Claims(Rule):
 
     def _may_have_had_boost(self, record: Task) -> bool:
         """Return whether a deadline or a dependent can have added to the time that a task has waited."""
+        if record.options is not None and record.options.debounce_ms:
+            return True  # The task keeps its place in the queue if a submission replaces the one that had a deadline.
         return bool(record.deadline_ms) or any(record.id in each.request.after for each in self.model.tasks.values())
 
     def _has_own_place(self, record: Task) -> bool:
