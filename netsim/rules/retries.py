@@ -229,7 +229,9 @@ class ManualRetries(Rule):
             )
         newest = model.tasks[model.newest_with_key[task.unique_key]] if task.unique_key else task
         is_outdated = task.options.debounce_ms > 0 and newest.seq > task.seq
-        is_latest = newest.row is not None and task.row is not None and newest.row.end_seq > task.row.end_seq
+        # The history is searched only for the task that has ended last, which can be the retry of an older one.
+        rows = [each.row for each in model.tasks.values() if is_outdated and each.unique_key == task.unique_key]
+        is_latest = newest.row is not None and all(row.end_seq <= newest.row.end_seq for row in rows if row)
         is_known = task.is_superseded or not newest.has_ended or (is_latest and model.is_retained(newest.row))
         return {
             "call_of_workflow": task.failed_while_awaited,
