@@ -232,6 +232,8 @@ class TaskLifecycle(Rule):
             task.awaits_turn = len(holders) > 1 or any(each.awaits_turn for each in holders)
             if holders and holders[-1].options.debounce_ms:
                 holders[-1].is_superseded = True
+            if task.request.supersedes in model.tasks:
+                model.tasks[task.request.supersedes].is_superseded = True
         elif holders and not task.is_adopted:
             task.awaits_turn = True
         model.key_holders[key][task.id] = None

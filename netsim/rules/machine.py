@@ -268,6 +268,7 @@ class CheckedMachine(StateMachine):
     def apply(self, index: int, term: int, entry: bytes) -> ApplyResult:
         result = super().apply(index, term, entry)
         if isinstance(envelope := decode_envelope(entry), RecoveryEntry):
+            self.model.is_reconciling = bool(self._store.reconciliation.conflicts.records)  # Housekeeping has run.
             self._outcomes.begin(envelope)(c.Done())
         self._outcomes.end_entry()
         return result

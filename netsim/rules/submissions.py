@@ -262,8 +262,6 @@ def build_task(model: Model, new: NewTask, parent: TaskId | None, debounce_limit
         task.expiry = max(1, store.age + options.expires_in_ms - new.waited_ms), True
     elif options.expires_at_ms:
         task.expiry = options.expires_at_ms, False
-    if new.supersedes in model.tasks:
-        model.tasks[new.supersedes].is_superseded = True
     return task
 
 
