@@ -127,7 +127,7 @@ class DivergenceDetector:
     # --- applying entries
 
     def can_apply(self) -> bool:
-        """Return whether the next entry may be applied, because a reference has applied it or none is awaited."""
+        """Return whether the next entry may be applied, because its hash has arrived or none can be expected."""
         if self.quarantine.is_active:
             return False
         if not self._references:
