@@ -164,7 +164,7 @@ class Claims(Rule):
             if task.ready_at < model.elapsed - PROMOTION_AGE_MS and not (task.failures or task.awaits_turn)
             if task.id not in model.stopping and task.current_handler == started.current_handler
         ]
-        if any(sort_priority(record) < effective_priority(records[started.id]) for record in queue):
+        if any(sort_priority(record) < sort_priority(records[started.id]) for record in queue):
             has_promoted = any(sort_priority(records[task]) == PROMOTED for task in model.live)
             self.require(has_promoted, "task {} has overtaken a starving task without promoting one", started.id)
 

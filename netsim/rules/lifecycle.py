@@ -202,8 +202,8 @@ class TaskLifecycle(Rule):
         task.throttle = task.options.throttle
         task.total_at = task.options.total_timeout_ms and model.elapsed + task.options.total_timeout_ms
         # A retry that arrives before a failed workflow has cancelled its children counts as preceding the failure.
-        if task.parent and (abandoned := model.store.workflows.abandoned.records.get(task.parent)):
-            task.is_orphan |= task.id in abandoned.to_cancel
+        abandoned = model.store.workflows.abandoned.records.get(task.parent) if task.parent else None
+        task.is_orphan = abandoned is not None and task.id in abandoned.to_cancel
         if request.key:
             model.keys[request.namespace, request.key] = KeyUse(task.id, request.digest)
         if task.unique_key:
