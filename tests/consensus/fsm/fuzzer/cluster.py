@@ -40,7 +40,8 @@ def describe(fuzzer: Fuzzer, command: c.OpenSession) -> c.OpenSession:
         info = replace(info, declared=tuple(replace(each, breaker=new_breaker_rule(fuzzer)) for each in info.declared))
     shard = c.ShardIdentity(fuzzer.choose("shard", ("home", "home", "home", "away")), "home", "1")
     # A cluster that already has data can become only the default shard.
-    has_data = fuzzer.tasks or fuzzer.machine.namespaces
+    has_settings = fuzzer.machine.namespaces or any(isinstance(each, c.SetNamespace) for each in fuzzer.entry.commands)
+    has_data = fuzzer.tasks or has_settings
     is_sharded = fuzzer.has("move_namespace", SHARDS) and (shard.name == "home" or not has_data)
     build = f"0.1.0+{rng.randrange(4)}" * fuzzer.has("administer", 0.1)
     if not fuzzer.is_draining and rng.random() < 0.03:
