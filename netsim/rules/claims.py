@@ -238,9 +238,12 @@ class Claims(Rule):
     def _adopt_limits(self, task: TaskModel, changed: Task) -> None:
         """Copy the limits after an offline result or a staged task has changed a task, and possibly its limits."""
         named = task.throttle, task.options.throttle, changed.throttle
-        for key in [(task.request.namespace, each.key) for each in named if each]:
+        for throttle in filter(None, named):
+            key = task.request.namespace, throttle.key
             if record := self.model.store.throttles.records.get(key):
                 self._put_limits(key, Throttle(record.key, record.running, record.starts, record.per_ms))
+            elif not throttle.starts:  # The task has removed the rate limit, and its end has deleted the throttle.
+                self._put_limits(key, throttle)
 
     def _put_limits(self, key: tuple[str, str], limits: Throttle) -> None:
         if self._limits.setdefault(key, limits) != limits:
