@@ -96,6 +96,8 @@ class Claims(Rule):
         """The starts since those limits were set."""
         self._unknown_starts: dict[tuple[str, str], int] = {}
         """The time of the last change of the limits. Earlier starts may still count."""
+        self._prioritized: set[TaskId] = set()
+        """The tasks whose priority was changed, which replaces the offset from a plugin."""
 
     @contract(c.Pause, c.Resume)
     def pause(self, command: c.Pause | c.Resume) -> Contract:
@@ -271,6 +273,8 @@ class Claims(Rule):
             and self._limits[key].per_ms >= throttles.REFUNDED_WINDOW_MS
         ):
             self._starts[key] = self._starts[key][1:]
+        if event.kind == "prioritized":
+            self._prioritized.add(task.id)
         if event.kind in ("running", "reconciled"):
             self.require(event.fence > model.last_fence, "the fencing token {} is not the highest", event.fence)
             model.last_fence = event.fence
@@ -381,7 +385,9 @@ class Claims(Rule):
             self.require(not is_early or self._may_have_had_boost(record), "task {} was promoted too early", record.id)
 
     def _may_have_had_boost(self, record: Task) -> bool:
-        """Return whether a deadline or a dependent can have added to the time that a task has waited."""
+        """Return whether a plugin, a deadline or a dependent can have added to the time that a task has waited."""
+        if record.id in self._prioritized:
+            return True
         if record.options is not None and record.options.debounce_ms:
             return True  # The task keeps its place in the queue if a submission replaces the one that had a deadline.
         return bool(record.deadline_ms) or any(record.id in each.request.after for each in self.model.tasks.values())
