@@ -99,6 +99,10 @@ class Conflicts(Rule):
         repeated, episode = len(command.results) - len(fresh), queries.episode(key)
         statuses, is_whole = done.value[repeated:], len(done.value) == len(command.results)
         self.require(done.value[:repeated] == ["duplicate"] * repeated, "a repeated upload was applied again")
+        for result, applied in zip(fresh, statuses, strict=False):
+            # The retry after an offline error would otherwise be mistaken for the effect of a timeout that is due.
+            if applied == "adopted" and result.task in model.running:
+                model.live[result.task].is_adopted = True
         is_complete = bool(was_complete) or (command.last and is_whole)
         is_counted = episode and (episode.uploaded, bool(episode.uploaded_stamp)) == (
             uploaded + len(statuses),
