@@ -237,15 +237,15 @@ class Claims(Rule):
         if task.throttle is not None:
             self._put_limits((task.request.namespace, task.throttle.key), task.throttle)
 
-    def _adopt_limits(self, task: TaskModel, changed: Task) -> None:
-        """Copy the limits after an offline result or a staged task has changed a task, and possibly its limits."""
-        named = task.throttle, task.options.throttle, changed.throttle
-        for throttle in filter(None, named):
-            key = task.request.namespace, throttle.key
-            if record := self.model.store.throttles.records.get(key):
-                self._put_limits(key, Throttle(record.key, record.running, record.starts, record.per_ms))
-            elif not throttle.starts:  # The task has removed the rate limit, and its end has deleted the throttle.
-                self._put_limits(key, throttle)
+    def _adopt_limits(self) -> None:
+        """Copy the throttles after offline results or staged tasks, which can change their limits several times.
+
+        The events do not show each change, and one without a rate limit discards the recent starts.
+        """
+        self._starts.clear()
+        for key, record in self.model.store.throttles.records.items():
+            self._put_limits(key, Throttle(record.key, record.running, record.starts, record.per_ms))
+            self._starts[key] = list(record.recent)
 
     def _put_limits(self, key: tuple[str, str], limits: Throttle) -> None:
         if self._limits.setdefault(key, limits) != limits:
@@ -264,7 +264,7 @@ class Claims(Rule):
             self._adopt_if_claimed(task)
         key = task.request.namespace, task.throttle.key if task.throttle else ""
         if event.kind == "reconciled" or (event.kind == "debounced" and task.is_adopted):
-            self._adopt_limits(task, event.record)
+            self._adopt_limits()
         elif event.kind in ("submitted", "retried", "debounced"):
             self._set_limits(task)
         if (

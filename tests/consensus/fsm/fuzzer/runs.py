@@ -183,7 +183,7 @@ def drain(fuzzer: Fuzzer) -> None:
     commands += [c.ExpireDeclarations(peer, is_member=False) for peer in peers.PEERS if machine.schedules.records]
     commands += [c.DeleteSchedule(*address) for address in machine.schedules.records]
     fuzzer.commit()
-    for turn in range(1, 400):
+    for turn in range(1, 1_000):  # Each merge of a task's conflicts makes the other merges start again.
         if not (machine.tasks or machine.stopping or machine.next_due()[0] == 0):
             break
         _help_tasks(fuzzer, turn)
