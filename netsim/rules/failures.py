@@ -54,6 +54,7 @@ class Breakers(Rule):
             return
         tripped = deepcopy({key: each for key, each in model.machine.breakers.items() if each.state != "closed"})
         done = yield {}
+        yield None  # A claim can move a task to its failure handler before it starts the task.
         for task, fence in [(task, fence) for (task, _), fence in zip(command.tasks, done.value, strict=True) if fence]:
             for key in tripped.keys() & {("handler", model.live[task].current_handler), ("peer", command.peer)}:
                 old = tripped[key]
