@@ -13,6 +13,7 @@ from bench.cases import BenchOptions
 from bench.cluster import IDS, BenchCluster, wait_until
 from bench.measurement import Measurement
 from bench.probes import monitor_host, resident_mb
+from quorate.node.disk.blobs import DIRECTORY_NAME, SCRUB_POSITION_PATH
 
 CLIENTS = 4
 TASK_BYTES = 10_000_000
@@ -73,7 +74,9 @@ def _find_term(cluster: BenchCluster) -> int:
 def _largest_blob_directory_mb(cluster: BenchCluster) -> float:
     sizes = dict.fromkeys(IDS, 0)
     for name in IDS:
-        for file in (cluster.directory / name / "blobs").rglob("*"):
+        directory = cluster.directory / name / DIRECTORY_NAME
+        # The scrubber stores its position once a run has lasted a minute, and a purge does not delete that file.
+        for file in set(directory.rglob("*")) - {directory / SCRUB_POSITION_PATH}:
             with suppress(FileNotFoundError):
                 sizes[name] += file.stat().st_size if file.is_file() else 0
     return max(sizes.values()) / 1e6
