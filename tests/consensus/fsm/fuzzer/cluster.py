@@ -39,7 +39,8 @@ def describe(fuzzer: Fuzzer, command: c.OpenSession) -> c.OpenSession:
     if fuzzer.maybe("set_breakers", 0.3, BREAKERS):
         info = replace(info, declared=tuple(replace(each, breaker=new_breaker_rule(fuzzer)) for each in info.declared))
     shard = c.ShardIdentity(fuzzer.choose("shard", ("home", "home", "home", "away")), "home", "1")
-    # A cluster that already has data can become only the default shard.
+    # A cluster that already has data can become only the default shard. The Raft group of any other shard has a
+    # different name, so its peers reject the data directories.
     has_settings = fuzzer.machine.namespaces or any(isinstance(each, c.SetNamespace) for each in fuzzer.entry.commands)
     has_data = fuzzer.tasks or has_settings
     is_sharded = fuzzer.has("move_namespace", SHARDS) and (shard.name == "home" or not has_data)
