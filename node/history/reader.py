@@ -32,7 +32,7 @@ from quorate.node.history.database import (
 from quorate.node.history.failures import FailureQuery, build_failure_query
 from quorate.scheduling.messages import MESSAGE_TAG
 from quorate.scheduling.model.history import ArchivedRecord, HistoryPage, HistoryRow, RetentionFloor, decode_row
-from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR
+from quorate.scheduling.model.lifecycle import DEPENDENCY_ERROR, DEPENDENCY_FAILED, is_skipped
 from quorate.scheduling.model.task import State, Task, TaskId, UniqueKey, unique_key_of
 
 SqlValue = str | int | bytes
@@ -41,6 +41,12 @@ _HAS_LABEL = "EXISTS (SELECT 1 FROM label WHERE name = ? AND value = ? AND label
 _IS_IN_SHARE = (
     "NOT EXISTS (SELECT 1 FROM (VALUES {}) WHERE column1 = is_failure AND column2 = namespace AND column3 >= end_seq)"
 )
+_IS_SKIPPED = f"state = 'failed' AND instr(reason, '{DEPENDENCY_FAILED}') = 1"
+_COUNT_SELECTED = """
+SELECT count(*), CAST(group_concat(end_seq) FILTER (WHERE is_uncertain) AS BLOB),
+    count(*) FILTER (WHERE is_skipped), CAST(group_concat(end_seq) FILTER (WHERE is_uncertain AND is_skipped) AS BLOB)
+FROM ({})
+"""
 
 
 def build_list_query(
@@ -62,6 +68,8 @@ class CountQuery(NamedTuple):
     task_filter: TaskFilter
     floor: RetentionFloor
     last_end_seq: int
+    limit: int | None = None
+    """The count may stop after this many of the newest tasks."""
 
     @property
     def needs_records(self) -> bool:
@@ -71,18 +79,43 @@ class CountQuery(NamedTuple):
         return bool(given.search or given.failed_call or given.ids is not None or has_scoped_link)
 
 
+class EndedCount(NamedTuple):
+    """The result of a `CountQuery`. The `total` includes the `skipped` tasks."""
+
+    total: int = 0
+    skipped: int = 0
+    is_truncated: bool = False
+    """Whether the count has stopped early, so that both numbers are lower bounds."""
+
+    def including(self, rows: Iterable[Task], last_end_seq: int) -> "EndedCount":
+        """Return the sum of this count and the rows that have finished up to the completion `last_end_seq`."""
+        are_skipped = [is_skipped(row.state, row.reason) for row in rows if row.end_seq <= last_end_seq]
+        return EndedCount(self.total + len(are_skipped), self.skipped + sum(are_skipped), self.is_truncated)
+
+
 def _build_count_query(query: CountQuery, uncertain: tuple[int, int]) -> tuple[str, tuple[SqlValue, ...]]:
-    """Return the SQL and parameters that count the tasks, and list the `end_seq` of those in the uncertain range."""
+    """Return the SQL and parameters that count the tasks, and list the `end_seq` of those in the uncertain range.
+
+    Two more columns give the same for the skipped tasks alone.
+    """
     floor = query.floor
     selection, values = _build_selection(query.task_filter, SeqRange(), floor)
-    sql = f"SELECT count(*), CAST(group_concat(end_seq) FILTER (WHERE end_seq BETWEEN ? AND ?) AS BLOB) {selection}"
+    sql = f"SELECT end_seq, end_seq BETWEEN ? AND ? AS is_uncertain, {_IS_SKIPPED} AS is_skipped {selection}"
     sql += " AND end_seq <= ? AND (is_failure OR ended_age > ?)"
     values = (*uncertain, *values, query.last_end_seq, floor.history_age)
     shares: list[tuple[SqlValue, ...]] = [(*share, end_seq) for share, end_seq in floor.end_seqs.items() if end_seq]
     if shares:
         sql += " AND (end_seq > ? OR " + _IS_IN_SHARE.format(",".join(["(?, ?, ?)"] * len(shares))) + ")"
         values += (max(floor.end_seqs.values()), *[value for share in shares for value in share])
-    return sql, values
+    if query.limit is not None:
+        sql += " ORDER BY seq DESC LIMIT ?"
+        values += (query.limit,)
+    return _COUNT_SELECTED.format(sql), values
+
+
+def _count_excluded(listed: bytes | None, excluded: Spans) -> int:
+    """Return how many numbers in a comma-separated list are excluded."""
+    return sum(int(end_seq) in excluded for end_seq in listed.split(b",")) if listed else 0
 
 
 def _build_selection(
@@ -402,11 +435,16 @@ class HistoryReader:
             rows = (self._decode(_decode_task, checksum, record) for checksum, record in cursor)
             return take_bytes(islice(filter(task_filter.matches, filter(floor.retains, rows)), limit), LIST_BYTES)
 
-    def count(self, query: CountQuery, excluded: Spans) -> int:
+    def count(self, query: CountQuery, excluded: Spans) -> EndedCount:
         """Count the selected tasks, except those whose `end_seq` is excluded. The query must not need records."""
         uncertain = (excluded.ranges[0][0], excluded.ranges[-1][1]) if excluded.ranges else (0, 0)
-        ((count, listed),) = self._execute(*_build_count_query(query, uncertain))
-        return count - sum(int(end_seq) in excluded for end_seq in (listed.split(b",") if listed else ()))
+        with self._cursor(*_build_count_query(query, uncertain)) as cursor:
+            total, listed, skipped, listed_skipped = cursor.fetchone()
+        return EndedCount(
+            total - _count_excluded(listed, excluded),
+            skipped - _count_excluded(listed_skipped, excluded),
+            is_truncated=total == query.limit,
+        )
 
     def list_failures(self, query: FailureQuery) -> dict[str, set[int]]:
         """Return the completion sequence numbers of the open failures, by group."""

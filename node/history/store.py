@@ -49,7 +49,7 @@ from quorate.node.history.database import (
     translate_errors,
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary, summarize
-from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, CountQuery, HistoryReader, Row, take_bytes
+from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, CountQuery, EndedCount, HistoryReader, Row, take_bytes
 from quorate.node.history.view import SqliteHistoryView, merge_page
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.failures import failure_group_of
@@ -336,23 +336,18 @@ class SqliteHistory:
         ordered = sorted(last.values(), key=lambda row: row.seq, reverse=window.order == "newest")
         return take_bytes(ordered[:limit], LIST_BYTES)
 
-    def count_ended(self, query: CountQuery) -> int:
-        """Count the finished tasks that `list_ended` would list. Call this in a thread. Raises HistoryError."""
-        task_filter, floor, last_end_seq = query
-        if query.needs_records:
-            count = 0
-            window = SeqRange()
-            while rows := self.list_ended(task_filter, window, BATCH_ROWS, floor):
-                count += sum(row.end_seq <= last_end_seq for row in rows)
-                window = window.after(rows[-1].seq)
-            return count
+    def count_ended(self, query: CountQuery) -> EndedCount:
+        """Count the finished tasks that `list_ended` would list. The query must not need records.
+
+        Call this in a thread. Raises HistoryError.
+        """
         self._verified.wait(max(0.0, self._opened_at + COUNT_WAIT_S - time.monotonic()))
         # See `list_ended` for the order of these reads. A buffered row may be in the database as well.
         excluded = self._list_purged()
-        buffered = [row.end_seq for row in self._buffer.rows() if row_matches(row, task_filter, SeqRange(), floor)]
-        excluded.add((end_seq, end_seq) for end_seq in buffered)
+        buffered = [row for row in self._buffer.rows() if row_matches(row, query.task_filter, SeqRange(), query.floor)]
+        excluded.add((row.end_seq, row.end_seq) for row in buffered)
         with self._borrow_reader() as reader:
-            return reader.count(query, excluded) + sum(end_seq <= last_end_seq for end_seq in buffered)
+            return reader.count(query, excluded).including(buffered, query.last_end_seq)
 
     def summarize_failures(self, query: FailureQuery) -> FailureSummary:
         """Count and group the open failures. Call this in a thread. Raises HistoryError."""

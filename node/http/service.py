@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 
 from quorate.api.shards import ShardStatusInfo
 from quorate.api.tasks import PREFERRED_PEER_HEADER, TaskInfo
+from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.peer import Peer
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE
 from quorate.consensus.status import ReadinessCheck
@@ -30,6 +31,7 @@ from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.failures import has_failed_for_caller
+from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.task import Retry, State, Task, TaskId
 
 STACK_WAIT_S = 1.0
@@ -140,6 +142,14 @@ class HttpService:
         if self.settings.is_lone:
             detail = "a lone peer has no Raft port for other members; restart it with a cluster file that gives it one"
             raise ProblemError(409, "join_disabled", detail)
+
+    async def read_history(
+        self, task_filter: TaskFilter, window: SeqRange, limit: int, floor: RetentionFloor
+    ) -> Sequence[Task]:
+        """List finished tasks, and wait until the event loop has time for the caller to process them."""
+        rows = await self.history(task_filter, window, limit, floor)
+        await self.admission.background.enter()
+        return rows
 
     def require_history(self) -> None:
         """Raise `ProblemError` (503) if finished tasks may be missing from this peer's history."""

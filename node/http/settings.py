@@ -19,7 +19,7 @@ from quorate.consensus.protocol.config import KIB, MIB, LimitsConfig
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.history.failures import FailureQuery, FailureSummary
-from quorate.node.history.reader import CountQuery
+from quorate.node.history.reader import CountQuery, EndedCount
 from quorate.node.security.authorization import Permissions
 from quorate.node.system.open_files import FileBudget
 from quorate.scheduling.model.declaration import ClusterDefaults, Declaration
@@ -115,8 +115,8 @@ HistoryList = Callable[[TaskFilter, SeqRange, int, RetentionFloor], Awaitable[Se
 """A function that lists finished tasks, given a filter, a sequence number range, a limit and the expiry cutoff."""
 
 
-CountEnded = Callable[[CountQuery], Awaitable[int]]
-"""A function that counts finished tasks."""
+CountEnded = Callable[[CountQuery], Awaitable[EndedCount]]
+"""A function that counts finished tasks, for a query that does not need their records."""
 
 SummarizeFailures = Callable[[FailureQuery], Awaitable[FailureSummary]]
 """A function that groups the recently failed tasks in the history."""

@@ -1,15 +1,15 @@
-"""Count the tasks that match a filter exactly, for the parameter `total` of `GET /v1/tasks`.
+"""Count the tasks that match a filter, for the parameters `total` and `counts` of `GET /v1/tasks`.
 
-Invariant: a task that finishes during the count is counted once, because the unfinished tasks and the end of the
-history are noted at the same moment.
+Invariant: `count_matching` counts a task once even if it finishes meanwhile, because the unfinished tasks and the end
+of the history are noted at the same moment.
 """
 
 from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm import SeqRange, TaskFilter
-from quorate.node.history.reader import CountQuery
+from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
+from quorate.node.history.reader import LIST_BYTES, CountQuery, EndedCount
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HistoryList
 from quorate.node.http.task_info import matches_filter
@@ -25,9 +25,9 @@ async def count_matching(service: HttpService, task_filter: TaskFilter) -> int:
     live = 0 if task_filter.selects_ended else await _count_live(service, task_filter)
     if not may_have_ended:
         return live
-    ended = await service.count_ended(query)
+    ended = await count_ended(service, query)
     service.require_history()
-    return live + ended
+    return live + ended.total
 
 
 async def _count_live(service: HttpService, task_filter: TaskFilter) -> int:
@@ -45,11 +45,22 @@ async def _count_live(service: HttpService, task_filter: TaskFilter) -> int:
     return count
 
 
-async def list_and_count(history: HistoryList, query: CountQuery) -> int:
-    """Count finished tasks by reading them, for a history that cannot count by itself."""
-    count = 0
+async def count_ended(service: HttpService, query: CountQuery) -> EndedCount:
+    """Count finished tasks. Their records are decoded only if the filter requires it, because that holds the GIL."""
+    if query.task_filter.selects_wait:
+        return EndedCount()
+    if query.needs_records:
+        return await list_and_count(service.read_history, query)
+    return await service.count_ended(query)
+
+
+async def list_and_count(history: HistoryList, query: CountQuery) -> EndedCount:
+    """Count finished tasks by reading them. A query with a limit also stops after `LIST_BYTES`."""
+    count = EndedCount()
     window = SeqRange()
-    while rows := await history(query.task_filter, window, 10 * TASKS_PER_STEP, query.floor):
-        count += sum(row.end_seq <= query.last_end_seq for row in rows)
+    while rows := await history(query.task_filter, window, query.limit or TASKS_PER_STEP, query.floor):
+        count = count.including(rows, query.last_end_seq)
+        if query.limit is not None:
+            return count._replace(is_truncated=len(rows) == query.limit or sum(map(payload_bytes, rows)) > LIST_BYTES)
         window = window.after(rows[-1].seq)
     return count

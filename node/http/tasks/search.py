@@ -26,7 +26,7 @@ from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
-from quorate.node.history.reader import LIST_BYTES
+from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, CountQuery
 from quorate.node.http.addresses import resolve_filter
 from quorate.node.http.cross_shard.listing import list_positions, merge_shards
 from quorate.node.http.parameters import decode_number_cursor, fit_page
@@ -35,9 +35,9 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import matches_filter
-from quorate.node.http.tasks.count import count_matching
+from quorate.node.http.tasks.count import count_ended, count_matching
 from quorate.node.security.authorization import Caller
-from quorate.scheduling.model.lifecycle import RETRYING, WAITING, is_skipped
+from quorate.scheduling.model.lifecycle import RETRYING, WAITING
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 _TIME_FIELDS: Final = ("submitted_before", "submitted_after", "ended_before", "ended_after")
@@ -133,22 +133,16 @@ async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window
 
     The list also ends once it is larger than two pages, so a short list does not mean that no more tasks match.
     """
+    if task_filter.selects_wait:
+        return []
     found: list[Task] = []
     while len(found) < limit and sum(map(payload_bytes, found)) <= 2 * service.settings.limits.page_bytes:
-        rows = await _read_history(service, task_filter, window, limit)
+        rows = await service.read_history(task_filter, window, limit, service.peer.replica.history_floor())
         found += [row for row in rows if row.id not in service.peer.machine.tasks]
         if len(rows) < limit and sum(map(payload_bytes, rows)) <= LIST_BYTES:
             break
         window = window.after(rows[-1].seq)
     return found[:limit]
-
-
-async def _read_history(service: HttpService, task_filter: TaskFilter, window: SeqRange, limit: int) -> Sequence[Task]:
-    if task_filter.selects_wait:
-        return []
-    rows = await service.history(task_filter, window, limit, service.peer.replica.history_floor())
-    await service.admission.background.enter()  # The caller processes the rows on the event loop.
-    return rows
 
 
 async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_seq: int, limit: int) -> list[Task]:
@@ -168,13 +162,14 @@ async def count_tasks(service: HttpService, task_filter: TaskFilter) -> api.Task
     """Count the matching tasks by state. A task that changes its state meanwhile can be counted twice or missed."""
     task_filter = replace(task_filter, state=None, reason=None, waiting=False)
     counts, truncated = await _count_live_tasks(service, task_filter)
+    floor = service.peer.replica.history_floor()
     for state in sorted(TERMINAL_STATES):
-        rows = await _read_history(service, replace(task_filter, state=state), SeqRange(), MAX_COUNTED)
-        counts[state] = len(rows)
-        if state is State.FAILED:
-            counts["skipped"] = sum(is_skipped(state, row.reason) for row in rows)
-        is_cut_short = len(rows) == MAX_COUNTED or sum(map(payload_bytes, rows)) > LIST_BYTES
-        if is_cut_short or not service.peer.replica.history_complete:
+        query = CountQuery(replace(task_filter, state=state), floor, MAX_END_SEQ, MAX_COUNTED)
+        ended = await count_ended(service, query)
+        # Rows that are not yet written can exceed the limit, which would make a lower bound change with each request.
+        counts[state] = min(ended.total, MAX_COUNTED)
+        counts["skipped"] += min(ended.skipped, MAX_COUNTED)
+        if ended.is_truncated or ended.total > MAX_COUNTED or not service.peer.replica.history_complete:
             truncated += [state, "skipped"] if state is State.FAILED else [state]
     return api.TaskCountsInfo(+counts, truncated)
 

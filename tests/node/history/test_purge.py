@@ -12,9 +12,9 @@ import pytest
 
 from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.node.history import SqliteHistory
-from quorate.node.history.reader import CountQuery, HistoryReader
+from quorate.node.history.reader import CountQuery, EndedCount, HistoryReader
 from quorate.scheduling.model.history import HistoryPage, RetentionFloor
-from quorate.scheduling.model.task import Task
+from quorate.scheduling.model.task import State, Task
 from tests.node.history.harness import NO_FLOOR, HistoryHarness, end_seqs, floor_at, wait_until_durable
 from tests.node.history.rows import row
 from tests.polling import wait_until
@@ -98,14 +98,16 @@ async def test_listing_returns_full_page_while_purged_rows_await_deletion(harnes
     assert [row.seq for row in oldest] == [996, 997, 998, 999, 1000, 1991, 1992]
 
 
-@pytest.mark.parametrize("task_filter", [TaskFilter(), TaskFilter(search=row(1).handler)], ids=["sql", "records"])
-async def test_count_includes_unwritten_rows_and_omits_purged(harness: HistoryHarness, task_filter: TaskFilter) -> None:
+async def test_count_includes_unwritten_rows_and_omits_purged(harness: HistoryHarness) -> None:
+    rows = [row(end) for end in range(1, 2006)]
+    for task in rows[::2]:
+        task.state, task.reason = State.FAILED, "dependency_failed: a"
     history = harness.open()
-    history.append(1, [row(end) for end in range(1, 2001)])
+    history.append(1, rows[:2000])
     await wait_until_durable(history)
     history.purge([(1001, 1990)])
-    history.append(2, [row(end) for end in range(2001, 2006)])
-    assert history.count_ended(CountQuery(task_filter, NO_FLOOR, 2003)) == 1013
+    history.append(2, rows[2000:])
+    assert history.count_ended(CountQuery(TaskFilter(), NO_FLOOR, 2003)) == EndedCount(total=1013, skipped=507)
 
 
 def stored_end_seqs(harness: HistoryHarness) -> list[int]:

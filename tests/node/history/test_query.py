@@ -19,6 +19,7 @@ from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.messages import coded
 from quorate.scheduling.model.history import RetentionFloor
+from quorate.scheduling.model.lifecycle import is_skipped
 from quorate.scheduling.model.runtime import TaskRuntime
 from quorate.scheduling.model.task import Lineage, State, Task, TaskError, TaskId, TaskOptions
 from tests.node.history.harness import NO_FLOOR
@@ -44,7 +45,7 @@ def rows(draw: st.DrawFn) -> list[Task]:
         fields: dict[str, Any] = {
             "namespace": draw(NAMES),
             "handler": draw(WORDS),
-            "reason": draw(st.sampled_from(["", "a"])),
+            "reason": draw(st.sampled_from(["", "a", "dependency_failed: a"])),
             "labels": draw(MAYBE_LABELS),
             "options": draw(MAYBE_OPTIONS),
             "lineage": draw(st.none() | st.builds(Lineage, WORDS, NAMES, WORDS, NAMES)),
@@ -116,14 +117,18 @@ def test_sql_count_agrees_with_reference_implementation(
     tasks: list[Task], task_filter: TaskFilter, last_end_seq: int, expired_end_seq: int, age: int
 ) -> None:
     floor = RetentionFloor(age, 0, {(False, "default"): expired_end_seq, (True, "a"): 9})
-    retained = [task for task in tasks if floor.retains(task) and task.end_seq <= last_end_seq and task.end_seq != 2]
+    retained = [task for task in tasks if floor.retains(task) and task.end_seq <= last_end_seq]
+    retained.sort(key=lambda task: task.seq, reverse=True)
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory) / FILE_NAME
         with closing(HistoryWriter(open_for_writing(file))) as writer, closing(HistoryReader(file)) as reader:
             writer.execute(HistoryBatch(list(tasks), [], 0))
             for each in (task_filter, TaskFilter(), TaskFilter(labels=task_filter.labels)):
-                expected = sum(reference_matches(each, task) for task in retained)
-                assert reader.count(CountQuery(each, floor, last_end_seq), Spans([(2, 2)])) == expected
+                for limit in (None, 1, 3):
+                    examined = [task for task in retained if reference_matches(each, task)][:limit]
+                    are_skipped = [is_skipped(task.state, task.reason) for task in examined if task.end_seq != 2]
+                    expected = len(are_skipped), sum(are_skipped), len(examined) == limit
+                    assert reader.count(CountQuery(each, floor, last_end_seq, limit), Spans([(2, 2)])) == expected
 
 
 @given(rows(), FILTERS, WINDOWS, st.integers(1, 5))

@@ -1,9 +1,11 @@
 """The counts by state of a task listing."""
 
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
+from quorate.node.history.reader import EndedCount
 from quorate.node.http.tasks import search
 from tests.node.http.conftest import Site
 
@@ -36,6 +38,18 @@ async def test_counts_are_marked_as_lower_bounds_beyond_the_limit(site: Site, mo
     assert (filtered["tasks"]["ready"], "ready" in filtered["truncated"]) == (4, True)
 
 
+async def test_history_counts_unless_the_filter_needs_records(site: Site) -> None:
+    site.peer.succeed(site.peer.put())
+    cancelled, failed, succeeded = EndedCount(2), EndedCount(9, 4, is_truncated=True), EndedCount(5_001)
+    site.server._service.count_ended = AsyncMock(side_effect=[cancelled, failed, succeeded])
+    assert await count(site) == {
+        "tasks": {"cancelled": 2, "failed": 9, "skipped": 4, "succeeded": 5_000},
+        "truncated": ["failed", "skipped", "succeeded"],
+    }
+    assert await count(site, "search=charge") == {"tasks": {"succeeded": 1}, "truncated": []}
+    assert await count(site, "awaiting=approval") == {"tasks": {}, "truncated": []}
+
+
 @pytest.mark.parametrize(
     ("query", "total"),
     [
@@ -45,6 +59,7 @@ async def test_counts_are_marked_as_lower_bounds_beyond_the_limit(site: Site, mo
         ("handler=shop.charge", 12),
         ("handler=shop.charge&state=ready", 7),
         ("queue=mail", 1),
+        ("search=charge", 12),
         ("error=Missing", 0),
     ],
 )
