@@ -69,7 +69,7 @@ class CountQuery(NamedTuple):
     floor: RetentionFloor
     last_end_seq: int
     limit: int | None = None
-    """The count may stop after this many of the newest tasks."""
+    """The count may stop after this many of the newest tasks, including those that await their deletion."""
 
     @property
     def needs_records(self) -> bool:
@@ -96,7 +96,7 @@ class EndedCount(NamedTuple):
 def _build_count_query(query: CountQuery, uncertain: tuple[int, int]) -> tuple[str, tuple[SqlValue, ...]]:
     """Return the SQL and parameters that count the tasks, and list the `end_seq` of those in the uncertain range.
 
-    Two more columns give the same for the skipped tasks alone.
+    The four columns are the count and the list of all tasks, and then those of the skipped tasks.
     """
     floor = query.floor
     selection, values = _build_selection(query.task_filter, SeqRange(), floor)
@@ -296,6 +296,11 @@ def take_bytes(rows: Iterable[Row], limit_bytes: int) -> list[Row]:
     return taken
 
 
+def is_full_page(rows: Sequence[Task], limit: int) -> bool:
+    """Return whether a listing has reached its `limit` or `LIST_BYTES`, so that more tasks may match."""
+    return len(rows) >= limit or sum(map(payload_bytes, rows)) > LIST_BYTES
+
+
 class HistoryReader:
     """A read connection, used by one thread at a time. Any query can raise HistoryError."""
 
@@ -437,6 +442,7 @@ class HistoryReader:
 
     def count(self, query: CountQuery, excluded: Spans) -> EndedCount:
         """Count the selected tasks, except those whose `end_seq` is excluded. The query must not need records."""
+        assert not query.needs_records
         uncertain = (excluded.ranges[0][0], excluded.ranges[-1][1]) if excluded.ranges else (0, 0)
         with self._cursor(*_build_count_query(query, uncertain)) as cursor:
             total, listed, skipped, listed_skipped = cursor.fetchone()

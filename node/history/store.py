@@ -49,7 +49,16 @@ from quorate.node.history.database import (
     translate_errors,
 )
 from quorate.node.history.failures import FailureQuery, FailureSummary, summarize
-from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, CountQuery, EndedCount, HistoryReader, Row, take_bytes
+from quorate.node.history.reader import (
+    LIST_BYTES,
+    MAX_END_SEQ,
+    CountQuery,
+    EndedCount,
+    HistoryReader,
+    Row,
+    is_full_page,
+    take_bytes,
+)
 from quorate.node.history.view import SqliteHistoryView, merge_page
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.model.failures import failure_group_of
@@ -326,10 +335,10 @@ class SqliteHistory:
         durable: list[Task] = []
         with self._borrow_reader() as reader:
             rest = window
-            while len(durable) < limit and sum(map(payload_bytes, durable)) <= LIST_BYTES:
+            while not is_full_page(durable, limit):
                 page = reader.query(task_filter, rest, limit, floor)
                 durable += [row for row in page if row.end_seq not in purged]
-                if len(page) < limit and sum(map(payload_bytes, page)) <= LIST_BYTES:
+                if not is_full_page(page, limit):
                     break
                 rest = rest.after(page[-1].seq)
         last = {row.id: row for row in sorted([*durable, *buffered], key=lambda row: row.end_seq)}

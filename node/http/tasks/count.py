@@ -4,18 +4,24 @@ Invariant: `count_matching` counts a task once even if it finishes meanwhile, be
 of the history are noted at the same moment.
 """
 
+from collections import Counter
 from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm import SeqRange, TaskFilter, payload_bytes
-from quorate.node.history.reader import LIST_BYTES, CountQuery, EndedCount
+from quorate.api.tasks import TaskCountsInfo
+from quorate.consensus.fsm import LAST_SEQ, SeqRange, TaskFilter
+from quorate.node.history.reader import MAX_END_SEQ, CountQuery, EndedCount, is_full_page
 from quorate.node.http.service import HttpService
 from quorate.node.http.settings import HistoryList
 from quorate.node.http.task_info import matches_filter
-from quorate.scheduling.model.task import TERMINAL_STATES
+from quorate.scheduling.model.lifecycle import RETRYING, WAITING
+from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 TASKS_PER_STEP: Final = 2_000
+MAX_COUNTED: Final = 5_000
+"""The number of unfinished tasks, and of finished tasks in each state, that are examined for the counts."""
+COUNTED_PER_STEP: Final = 500
 
 
 async def count_matching(service: HttpService, task_filter: TaskFilter) -> int:
@@ -25,7 +31,7 @@ async def count_matching(service: HttpService, task_filter: TaskFilter) -> int:
     live = 0 if task_filter.selects_ended else await _count_live(service, task_filter)
     if not may_have_ended:
         return live
-    ended = await count_ended(service, query)
+    ended = await _count_history(service, query)
     service.require_history()
     return live + ended.total
 
@@ -45,8 +51,42 @@ async def _count_live(service: HttpService, task_filter: TaskFilter) -> int:
     return count
 
 
-async def count_ended(service: HttpService, query: CountQuery) -> EndedCount:
-    """Count finished tasks. Their records are decoded only if the filter requires it, because that holds the GIL."""
+async def count_by_state(service: HttpService, task_filter: TaskFilter) -> TaskCountsInfo:
+    """Count the matching tasks by state. A task that changes its state meanwhile can be counted twice or missed."""
+    task_filter = replace(task_filter, state=None, reason=None, waiting=False)
+    counts, truncated = await _count_live_by_state(service, task_filter)
+    floor = service.peer.replica.history_floor()
+    for state in sorted(TERMINAL_STATES):
+        query = CountQuery(replace(task_filter, state=state), floor, MAX_END_SEQ, MAX_COUNTED)
+        ended = await _count_history(service, query)
+        # Rows that are not yet written can exceed the limit, which would make a lower bound change with each request.
+        counts[state] = min(ended.total, MAX_COUNTED)
+        counts["skipped"] += min(ended.skipped, MAX_COUNTED)
+        if ended.is_truncated or ended.total > MAX_COUNTED or not service.peer.replica.history_complete:
+            truncated += [state, "skipped"] if state is State.FAILED else [state]
+    return TaskCountsInfo(+counts, truncated)
+
+
+async def _count_live_by_state(service: HttpService, task_filter: TaskFilter) -> tuple[Counter[str], list[str]]:
+    # The state machine has exact totals for each queue. They leave only retries and waits to be found by a scan.
+    has_totals = replace(task_filter, namespace=None, queue=None, lineage_scope=None) == TaskFilter()
+    counts = service.peer.machine.queues.totals(task_filter.namespace, task_filter.queue) if has_totals else Counter()
+    below = None if has_totals and not (counts[State.SCHEDULED] or counts[State.BLOCKED]) else LAST_SEQ
+    for _ in range(MAX_COUNTED // COUNTED_PER_STEP):
+        if below is None:
+            break
+        selection = service.peer.machine.select_newest(task_filter, below, COUNTED_PER_STEP, COUNTED_PER_STEP)
+        counts.update(RETRYING for task in selection.tasks if task.reason == RETRYING)
+        counts.update(task.state for task in selection.tasks if not has_totals)
+        counts[WAITING] += sum(map(service.peer.machine.workflows.is_waiting, selection.tasks))
+        below = selection.stopped_at
+        await service.admission.background.yield_to_others()
+    inexact = [RETRYING] if has_totals else [RETRYING, *(state for state in State if state not in TERMINAL_STATES)]
+    return counts, [] if below is None else [*inexact, WAITING]
+
+
+async def _count_history(service: HttpService, query: CountQuery) -> EndedCount:
+    """Count finished tasks. Decoding holds the GIL, so their records are read only if the filter requires it."""
     if query.task_filter.selects_wait:
         return EndedCount()
     if query.needs_records:
@@ -56,11 +96,12 @@ async def count_ended(service: HttpService, query: CountQuery) -> EndedCount:
 
 async def list_and_count(history: HistoryList, query: CountQuery) -> EndedCount:
     """Count finished tasks by reading them. A query with a limit also stops after `LIST_BYTES`."""
-    count = EndedCount()
     window = SeqRange()
-    while rows := await history(query.task_filter, window, query.limit or TASKS_PER_STEP, query.floor):
+    if query.limit is not None:
+        rows = await history(query.task_filter, window, query.limit, query.floor)
+        return EndedCount(is_truncated=is_full_page(rows, query.limit)).including(rows, query.last_end_seq)
+    count = EndedCount()
+    while rows := await history(query.task_filter, window, TASKS_PER_STEP, query.floor):
         count = count.including(rows, query.last_end_seq)
-        if query.limit is not None:
-            return count._replace(is_truncated=len(rows) == query.limit or sum(map(payload_bytes, rows)) > LIST_BYTES)
         window = window.after(rows[-1].seq)
     return count

@@ -9,13 +9,11 @@ Invariants:
 - A finished task that is retried between the two reads could be missed by both, so it is looked up separately.
 """
 
-from collections import Counter
 from collections.abc import Iterator, Sequence, Set
 from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from quorate.api import tasks as api
 from quorate.api.bulk import TaskFilterRequest
@@ -26,7 +24,7 @@ from quorate.consensus.protocol.events import TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.node.admission.errors import invalid_field
 from quorate.node.admission.tasks import to_epoch_ms
-from quorate.node.history.reader import LIST_BYTES, MAX_END_SEQ, CountQuery
+from quorate.node.history.reader import is_full_page
 from quorate.node.http.addresses import resolve_filter
 from quorate.node.http.cross_shard.listing import list_positions, merge_shards
 from quorate.node.http.parameters import decode_number_cursor, fit_page
@@ -35,9 +33,9 @@ from quorate.node.http.route import route
 from quorate.node.http.serialization import OMITTED
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import matches_filter
-from quorate.node.http.tasks.count import count_ended, count_matching
+from quorate.node.http.tasks.count import count_by_state, count_matching
 from quorate.node.security.authorization import Caller
-from quorate.scheduling.model.lifecycle import RETRYING, WAITING
+from quorate.scheduling.model.lifecycle import WAITING
 from quorate.scheduling.model.task import TERMINAL_STATES, State, Task, TaskId
 
 _TIME_FIELDS: Final = ("submitted_before", "submitted_after", "ended_before", "ended_after")
@@ -72,11 +70,6 @@ def parse_labels(text: str | None) -> tuple[tuple[str, str], ...]:
     return tuple((name, value) for name, _, value in pairs)
 
 
-MAX_COUNTED: Final = 5_000
-"""The number of unfinished tasks, and of finished tasks in each state, that are examined for the counts."""
-COUNTED_PER_STEP: Final = 500
-
-
 @route(api.LIST, merge_shards("tasks", position_cursor=str))
 async def list_tasks(service: HttpService, request: HttpRequest, query: TaskListQuery) -> TaskListInfo:
     task_filter = build_filter(query, request.caller)
@@ -85,7 +78,7 @@ async def list_tasks(service: HttpService, request: HttpRequest, query: TaskList
     if query.consistency != "stale":
         await service.wait_for_staged_tasks(request)
     task_filter = await resolve_filter(service, request.caller, task_filter)
-    counts = await count_tasks(service, task_filter) if query.counts else OMITTED
+    counts = await count_by_state(service, task_filter) if query.counts else OMITTED
     total = await count_matching(service, task_filter) if query.total else OMITTED
     found = await find_tasks(service, task_filter, before_seq, limit + 1)
     if task_filter.state in (None, *TERMINAL_STATES) and not task_filter.selects_wait:
@@ -139,7 +132,7 @@ async def find_ended_tasks(service: HttpService, task_filter: TaskFilter, window
     while len(found) < limit and sum(map(payload_bytes, found)) <= 2 * service.settings.limits.page_bytes:
         rows = await service.read_history(task_filter, window, limit, service.peer.replica.history_floor())
         found += [row for row in rows if row.id not in service.peer.machine.tasks]
-        if len(rows) < limit and sum(map(payload_bytes, rows)) <= LIST_BYTES:
+        if not is_full_page(rows, limit):
             break
         window = window.after(rows[-1].seq)
     return found[:limit]
@@ -156,37 +149,3 @@ async def find_live_tasks(service: HttpService, task_filter: TaskFilter, before_
         if below is not None and len(found) < limit:
             await service.admission.background.yield_to_others()
     return found
-
-
-async def count_tasks(service: HttpService, task_filter: TaskFilter) -> api.TaskCountsInfo:
-    """Count the matching tasks by state. A task that changes its state meanwhile can be counted twice or missed."""
-    task_filter = replace(task_filter, state=None, reason=None, waiting=False)
-    counts, truncated = await _count_live_tasks(service, task_filter)
-    floor = service.peer.replica.history_floor()
-    for state in sorted(TERMINAL_STATES):
-        query = CountQuery(replace(task_filter, state=state), floor, MAX_END_SEQ, MAX_COUNTED)
-        ended = await count_ended(service, query)
-        # Rows that are not yet written can exceed the limit, which would make a lower bound change with each request.
-        counts[state] = min(ended.total, MAX_COUNTED)
-        counts["skipped"] += min(ended.skipped, MAX_COUNTED)
-        if ended.is_truncated or ended.total > MAX_COUNTED or not service.peer.replica.history_complete:
-            truncated += [state, "skipped"] if state is State.FAILED else [state]
-    return api.TaskCountsInfo(+counts, truncated)
-
-
-async def _count_live_tasks(service: HttpService, task_filter: TaskFilter) -> tuple[Counter[str], list[str]]:
-    # The state machine has exact totals for each queue. They leave only retries and waits to be found by a scan.
-    has_totals = replace(task_filter, namespace=None, queue=None, lineage_scope=None) == TaskFilter()
-    counts = service.peer.machine.queues.totals(task_filter.namespace, task_filter.queue) if has_totals else Counter()
-    below = None if has_totals and not (counts[State.SCHEDULED] or counts[State.BLOCKED]) else LAST_SEQ
-    for _ in range(MAX_COUNTED // COUNTED_PER_STEP):
-        if below is None:
-            break
-        selection = service.peer.machine.select_newest(task_filter, below, COUNTED_PER_STEP, COUNTED_PER_STEP)
-        counts.update(RETRYING for task in selection.tasks if task.reason == RETRYING)
-        counts.update(task.state for task in selection.tasks if not has_totals)
-        counts[WAITING] += sum(map(service.peer.machine.workflows.is_waiting, selection.tasks))
-        below = selection.stopped_at
-        await service.admission.background.yield_to_others()
-    inexact = [RETRYING] if has_totals else [RETRYING, *(state for state in State if state not in TERMINAL_STATES)]
-    return counts, [] if below is None else [*inexact, WAITING]

@@ -18,6 +18,7 @@ from quorate.node.history.reader import CountQuery, HistoryReader, build_list_qu
 from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.messages import coded
+from quorate.scheduling.model.failures import failure_group_of
 from quorate.scheduling.model.history import RetentionFloor
 from quorate.scheduling.model.lifecycle import is_skipped
 from quorate.scheduling.model.runtime import TaskRuntime
@@ -32,6 +33,8 @@ NAMES = st.sampled_from(["a", "b", "default"])
 FINAL_STATES = st.sampled_from([State.SUCCEEDED, State.FAILED, State.CANCELLED])
 MAYBE_LABELS = st.none() | st.dictionaries(st.sampled_from(["x", "y"]), WORDS, max_size=2)
 MAYBE_OPTIONS = st.none() | st.builds(TaskOptions, schedule=st.sampled_from(["", "a"]))
+ROLES = st.sampled_from(["top_level", "child"])
+RUNTIMES = st.builds(TaskRuntime, workflow_role=ROLES, was_retried=st.booleans(), failed_while_awaited=st.booleans())
 MAYBE_ERROR = st.none() | st.builds(TaskError, WORDS, st.just("it broke"))
 
 
@@ -49,7 +52,7 @@ def rows(draw: st.DrawFn) -> list[Task]:
             "labels": draw(MAYBE_LABELS),
             "options": draw(MAYBE_OPTIONS),
             "lineage": draw(st.none() | st.builds(Lineage, WORDS, NAMES, WORDS, NAMES)),
-            "runtime": draw(st.none() | st.builds(TaskRuntime, workflow_role=st.sampled_from(["top_level", "child"]))),
+            "runtime": draw(st.none() | RUNTIMES),
             "error": draw(MAYBE_ERROR),
             "submitted_stamp": draw(TIMES) << 16,
             "ended_stamp": draw(TIMES) << 16,
@@ -129,6 +132,16 @@ def test_sql_count_agrees_with_reference_implementation(
                     are_skipped = [is_skipped(task.state, task.reason) for task in examined if task.end_seq != 2]
                     expected = len(are_skipped), sum(are_skipped), len(examined) == limit
                     assert reader.count(CountQuery(each, floor, last_end_seq, limit), Spans([(2, 2)])) == expected
+            groups = [TaskFilter(failure_group=name) for name in map(failure_group_of, tasks) if name]
+            for each in (TaskFilter(retried=True), TaskFilter(open_failures=True), *groups):
+                count = reader.count(CountQuery(each, floor, last_end_seq), Spans())
+                assert count.total == sum(map(each.matches, retained))
+
+
+def test_link_that_must_stay_within_a_tenant_is_not_counted_in_sql() -> None:
+    scope = frozenset({"shop"})
+    for task_filter in (TaskFilter(parent="a", lineage_scope=scope), TaskFilter(root="a", lineage_scope=scope)):
+        assert CountQuery(task_filter, NO_FLOOR, 1).needs_records
 
 
 @given(rows(), FILTERS, WINDOWS, st.integers(1, 5))

@@ -6,7 +6,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from quorate.node.history.reader import EndedCount
-from quorate.node.http.tasks import search
 from tests.node.http.conftest import Site
 
 
@@ -29,8 +28,8 @@ async def test_counts_follow_all_filters_except_state(site: Site) -> None:
 
 
 async def test_counts_are_marked_as_lower_bounds_beyond_the_limit(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(search, "MAX_COUNTED", 4)
-    monkeypatch.setattr(search, "COUNTED_PER_STEP", 2)
+    monkeypatch.setattr("quorate.node.http.tasks.count.MAX_COUNTED", 4)
+    monkeypatch.setattr("quorate.node.http.tasks.count.COUNTED_PER_STEP", 2)
     for task in [site.peer.put() for _ in range(12)][:5]:
         site.peer.succeed(task)
     assert await count(site) == {"tasks": {"ready": 7, "succeeded": 4}, "truncated": ["succeeded"]}
@@ -66,7 +65,7 @@ async def test_history_counts_unless_the_filter_needs_records(site: Site) -> Non
 async def test_total_is_exact_and_follows_all_filters(
     site: Site, monkeypatch: pytest.MonkeyPatch, query: str, total: int
 ) -> None:
-    monkeypatch.setattr(search, "MAX_COUNTED", 4)
+    monkeypatch.setattr("quorate.node.http.tasks.count.MAX_COUNTED", 4)
     monkeypatch.setattr("quorate.node.http.tasks.count.TASKS_PER_STEP", 2)
     for task in [site.peer.put() for _ in range(12)][:5]:
         site.peer.succeed(task)
