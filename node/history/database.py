@@ -60,7 +60,8 @@ CREATE UNIQUE INDEX ended_by_id ON ended (id);
 CREATE INDEX ended_by_key ON ended (namespace, key, seq) WHERE key <> '';
 CREATE INDEX ended_by_unique_key ON ended (namespace, handler, unique_key) WHERE unique_key <> '';
 CREATE INDEX ended_by_seq ON ended (seq, state, namespace, queue, handler, submitted_ms);
-CREATE INDEX ended_by_state ON ended (state, seq, namespace, queue, handler) WHERE state <> 'succeeded';
+CREATE INDEX ended_by_state ON ended (state, seq, namespace, queue, handler, ended_age, is_failure, reason)
+    WHERE state <> 'succeeded';
 CREATE INDEX ended_by_handler ON ended (handler, seq, state, namespace, queue);
 CREATE INDEX ended_by_queue ON ended (queue, seq, state, namespace) WHERE queue <> 'default';
 CREATE INDEX ended_by_namespace ON ended (namespace, seq, state, queue) WHERE namespace <> 'default';

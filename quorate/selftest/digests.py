@@ -65,7 +65,7 @@ DIGESTS: dict[int, dict[str, str]] = {
         "snapshot files": "6edaa2d697affdde",
         "backup files": "d5c1b06c441fdab6",
         "outbox and island files": "cf60af0c629826bc",
-        "history rows": "8bb9be5af4630c39",
+        "history rows": "e9ab71be179cb10d",
         "large values": "32eedf7268e78ed9",
         "peer frames": "fbaef027e7f79a7f",
         "names in requests": "cd41637a6b832344",

@@ -14,7 +14,7 @@ from quorate.consensus.fsm import SeqRange, TaskFilter
 from quorate.consensus.fsm.queries.tasks import SEARCHED_BYTES
 from quorate.node.history.buffer import Spans
 from quorate.node.history.database import FILE_NAME, open_for_writing
-from quorate.node.history.reader import CountQuery, HistoryReader, build_list_query
+from quorate.node.history.reader import CountQuery, HistoryReader, _build_count_query, build_list_query
 from quorate.node.history.store import row_matches
 from quorate.node.history.writer import HistoryBatch, HistoryWriter
 from quorate.scheduling.messages import coded
@@ -216,6 +216,12 @@ def test_list_query_searches_index_without_sorting(
         (step,) = [detail for *_, detail in connection.execute(f"EXPLAIN QUERY PLAN {sql}", values)]
     assert step.startswith("SEARCH")
     assert f"INDEX {search}seq>? AND seq<?)" in step
+
+
+def test_count_of_failed_tasks_reads_only_an_index(tmp_path: Path) -> None:
+    sql, values = _build_count_query(CountQuery(TaskFilter(state=State.FAILED), NO_FLOOR, 1, limit=10), (0, 0))
+    with closing(open_for_writing(tmp_path / FILE_NAME)) as connection:
+        assert "COVERING INDEX" in str(connection.execute(f"EXPLAIN QUERY PLAN {sql}", values).fetchall())
 
 
 @pytest.mark.parametrize("state", [None, State.FAILED])
