@@ -129,7 +129,7 @@ def read_identity(disk: Disk, cluster: str, me: PeerId) -> DiskIdentity | None:
     if identity.cluster != cluster:
         raise ForeignDataDirError(
             f"the data directory belongs to cluster {identity.cluster!r}, but the cluster file says "
-            f"{cluster!r}; use another directory or correct the cluster name"
+            f"{cluster!r}; correct the cluster name or this peer's shard, or use another directory"
         )
     if identity.peer != me:
         raise ForeignDataDirError(
