@@ -139,8 +139,8 @@ def test_sql_count_agrees_with_reference_implementation(
 
 
 def test_link_that_must_stay_within_a_tenant_is_not_counted_in_sql() -> None:
-    scope = frozenset({"shop"})
-    for task_filter in (TaskFilter(parent="a", lineage_scope=scope), TaskFilter(root="a", lineage_scope=scope)):
+    task, scope = TaskId("a"), frozenset({"shop"})
+    for task_filter in (TaskFilter(parent=task, lineage_scope=scope), TaskFilter(root=task, lineage_scope=scope)):
         assert CountQuery(task_filter, NO_FLOOR, 1).needs_records
 
 
