@@ -28,6 +28,8 @@ class LiveCluster:
     The `more` argument is extra YAML text to append to the cluster's configuration file.
     """
 
+    start_timeout_s = START_TIMEOUT_S
+
     def __init__(self, directory: Path, peers: str = "abc", more: str = "", name: str = "live") -> None:
         self.directory = directory
         self.ids = tuple(peers)
@@ -178,7 +180,7 @@ class LiveCluster:
     def wait_until_ready(self, *peers: str) -> None:
         for peer in peers or self.ids:
             try:
-                eventually(partial(self._is_ready_or_dead, peer), START_TIMEOUT_S, f"peer {peer} is ready")
+                eventually(partial(self._is_ready_or_dead, peer), self.start_timeout_s, f"peer {peer} is ready")
             except AssertionError as error:
                 _, response = self.request(peer, "GET", "/readyz?verbose")
                 raise AssertionError(f"{error}\nreadiness: {response}\nits log:\n{self.log(peer)[-3000:]}") from None

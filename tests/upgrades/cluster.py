@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import quorate
 from tests.live.processes import LiveCluster
 from tests.polling import eventually
 from tests.upgrades import bank
@@ -20,6 +21,9 @@ SESSION_TTL_S = 15
 
 class BankCluster(LiveCluster):
     """A cluster that runs the application in `bank.py`."""
+
+    start_timeout_s = 300.0
+    """An upgraded peer runs its self-test and replays its log twice. A slower machine also has a longer log by then."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, more=f"modules: [bank]\ntimeouts: {{session_ttl_s: {SESSION_TTL_S}}}\n")
@@ -39,6 +43,11 @@ class BankCluster(LiveCluster):
         """Stop a peer gracefully, unless it has already exited."""
         self.signal(peer, signal.SIGTERM)
         self.wait_for_exit(peer, TIMEOUT_S)
+
+    def take_snapshots(self, peers: str) -> None:
+        for peer in peers:
+            with quorate.Client(self.url(peer), timeout=TIMEOUT_S) as client:
+                client.operations.backup(len)
 
     def restart(self, peer: str, release: Release) -> None:
         self.shut_down(peer)

@@ -14,7 +14,7 @@ from tests.upgrades.audit import WAKE_KEY, audit
 from tests.upgrades.cluster import TIMEOUT_S, BankCluster
 from tests.upgrades.wheels import Patch, Release, build_checkout, build_previous_release, next_version
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
 Change = Callable[[], list[Patch]]
 
@@ -46,7 +46,7 @@ def assert_refused(cluster: BankCluster, peer: str, release: Release, reason: st
     """Start a stopped peer, and assert that it exits with an explanation and without changing a file."""
     before = cluster.hash_files(peer)
     cluster.launch(peer, release)
-    code = cluster.wait_for_exit(peer, TIMEOUT_S)
+    code = cluster.wait_for_exit(peer, cluster.start_timeout_s)
     log = " ".join(cluster.latest_log(peer).split())
     assert code > 0, log
     assert re.search(reason, log), log
@@ -77,12 +77,13 @@ def test_compatible_release_rolls_forward_and_back_until_the_level_rises(
     wait_for_versions(cluster, new)
     with connect(cluster) as client:
         assert client.kv.get("rounds").principal != changes.ORIGIN
-        client.operations.backup(len)  # The old wheel will start from a snapshot of the new one.
+    cluster.take_snapshots("a")  # The old wheel starts from a snapshot of the new one on a, and from its log elsewhere.
     assert cluster.view("a")["level"] == level
 
     cluster.roll("cba", old)
     wait_for_versions(cluster, old)
 
+    cluster.take_snapshots("abc")  # The first upgrade has covered a replay of the whole log.
     cluster.roll("abc", new)
     with connect(cluster) as client:
         eventually(lambda: cluster.run_cli(new, *raise_level).returncode == 0, TIMEOUT_S, "the level rises")
