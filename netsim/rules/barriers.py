@@ -102,7 +102,7 @@ class Barriers(Rule):
             "too_many_held": held >= coordination.MAX_PER_ATTEMPT,
             "too_many_arrivals": len(self._arrivals) + preceding >= barriers.MAX_ARRIVALS,
             "too_many_barriers": not current
-            and len(tables.generations.records) + preceding >= barriers.MAX_GENERATIONS,
+            and len(tables.generations.records) + 2 * preceding >= barriers.MAX_GENERATIONS,
             "occupied": bool(current and current.entry),
             "settings_mismatch": bool(current and (current.parties, current.on_death, current.style) != settings),
         }

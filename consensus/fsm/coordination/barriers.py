@@ -96,7 +96,8 @@ def validate_arrival(store: Store, command: Arrive, preceding: int = 0) -> None:
         raise Rejection("too_many_arrivals", limit=MAX_ARRIVALS)
     current = current_generation(store, command.namespace, command.name)
     if current is None:
-        if len(store.barriers.generations.records) + preceding >= MAX_GENERATIONS:
+        # An arrival that passes a double barrier also opens its exit phase, so each earlier one may need two records.
+        if len(store.barriers.generations.records) + 2 * preceding >= MAX_GENERATIONS:
             raise Rejection("too_many_barriers", limit=MAX_GENERATIONS)
         return
     if current.entry_generation:

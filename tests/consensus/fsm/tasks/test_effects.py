@@ -182,6 +182,14 @@ def test_staged_arrivals_count_against_the_limits_together(
     assert log.done(finish(log, *GOOD)) == ["staged_refused", reason]
 
 
+def test_exit_phase_of_a_staged_arrival_counts_against_the_limit_of_barriers(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = started()
+    monkeypatch.setattr(barriers, "MAX_GENERATIONS", len(log.machine.coordination.generations) + 2)
+    passing = StagedArrival("default", "first", "p", 1, 9_000, "break", "double", 9_000)
+    waiting = StagedArrival("default", "second", "p", 2, 9_000, "break", "once", 9_000)
+    assert log.done(finish(log, passing, waiting)) == ["staged_refused", "too_many_barriers"]
+
+
 def test_each_step_of_a_workflow_attempt_arrives_at_a_barrier() -> None:
     log = WorkflowHarness()
     log.start()
