@@ -95,6 +95,10 @@ class Blobs(Rule):
             return
         for blob in {blob for value in self._iter_values() for blob in find_blobs(value)}:
             self.require(blob in index.records and not index.records[blob].awaited, "the blob {} is lost", blob)
+        for row in [row for row in model.rows.values() if isinstance(row, Task) and model.is_retained(row)]:
+            counted = (index.failures if row.is_failure else index.ordinary).references
+            is_counted = all(blob in counted for blob in find_blobs(all_arguments(row) + (row.result or b"")))
+            self.require(is_counted, "the blobs of task {} do not count against the budget of the history", row.id)
         limit = model.store.bounds.blob_bytes
         for pool, available in ((index.failures, limit), (index.ordinary, limit - index.failures.size_bytes)):
             self.require(len(pool.rows) < 2 or 2 * pool.size_bytes <= available, "the history keeps too many blobs")

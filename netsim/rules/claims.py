@@ -1,11 +1,20 @@
 """The rules for starting a task: what may keep it waiting, and in which order the ready tasks go."""
 
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from itertools import islice, pairwise
+from math import inf
 
 from msgspec.structs import replace
 
-from quorate.consensus.fsm.records.sort_keys import effective_priority, priority_offset_of, sort_priority
+from quorate.consensus.fsm.queries.explain import BUSY
+from quorate.consensus.fsm.queries.reservations import STARVATION_MS
+from quorate.consensus.fsm.records.sort_keys import (
+    effective_priority,
+    is_workflow_work,
+    priority_offset_of,
+    sort_priority,
+)
 from quorate.consensus.fsm.store import throttles
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.events import Event, TaskEvent
@@ -16,7 +25,7 @@ from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.runtime import EMPTY_RUNTIME
 from quorate.scheduling.model.task import Task
 from quorate.scheduling.model.types import TaskId
-from quorate.scheduling.placement.constraints import satisfies_all
+from quorate.scheduling.placement.constraints import satisfies
 from quorate.scheduling.policy.priority import (
     FAILURE_PENALTY_MS,
     MAX_PENALIZED_FAILURES,
@@ -45,6 +54,13 @@ def _note_admission(model: Model, task: TaskModel) -> None:
 
 def _has_deadline(record: Task) -> bool:
     return bool(record.deadline_ms or (record.runtime or EMPTY_RUNTIME).inherited.latest_ms)
+
+
+def _may_be_moved(record: Task) -> bool:
+    """Return whether a plugin, a deadline or a dependent may move a task within its priority."""
+    runtime = record.runtime or EMPTY_RUNTIME
+    has_plugin = record.options is not None and record.options.priority_offset_ms is not None
+    return bool(has_plugin or record.deadline_ms or runtime.inherited != EMPTY_RUNTIME.inherited or runtime.plans)
 
 
 def is_deadlocked(model: Model, victim: TaskModel) -> bool:
@@ -201,7 +217,7 @@ class Claims(Rule):
 
     def _find_obstacle(self, task: TaskModel, peer: str) -> str:
         """Return why a task must not start on a peer, apart from its throttle and the peer's slots."""
-        model, request, options = self.model, task.request, task.options
+        model, request = self.model, task.request
         namespace = request.namespace
         scopes = ("cluster", ""), ("namespace", namespace), ("queue", f"{namespace}/{request.queue}")
         if not self._pauses.isdisjoint([*scopes, ("handler", task.current_handler), ("peer", peer)]):
@@ -209,20 +225,21 @@ class Claims(Rule):
         keys = [each.task.unique_key for each in model.stopping.values()]
         if task.awaits_turn or task.id in model.stopping or (task.unique_key and task.unique_key in keys):
             return "an earlier run has not stopped"
-        others = (
-            [each for each in model.list_attempts() if each.task is not task]
-            if request.options or model.store.namespaces.records
-            else []
-        )
-        settings = model.store.namespaces.records.get(namespace)
-        if settings and 0 < settings.running <= sum(each.task.request.namespace == namespace for each in others):
-            return "the quota of its namespace is used up"
-        info = model.sessions[peer].info
+        if (settings := model.store.namespaces.records.get(namespace)) and settings.running:
+            others = [each.task.request.namespace for each in model.list_attempts() if each.task is not task]
+            if settings.running <= others.count(namespace):
+                return "the quota of its namespace is used up"
+        return "the peer does not suit it" if request.options and self._count_unmet(task, peer) else ""
+
+    def _count_unmet(self, task: TaskModel, peer: str) -> int:
+        """Count the constraints of a task that a peer does not satisfy, and the resources that it lacks now."""
+        info, options = self.model.sessions[peer].info, task.options
         free = Counter(info.resources)
-        for attempt in [each for each in others if each.peer == peer]:
+        own = self.model.running.get(task.id)
+        for attempt in [each for each in self.model.list_attempts() if each.peer == peer and each is not own]:
             free.subtract(attempt.options.requires)
-        fits = all(free[name] >= amount for name, amount in options.requires.items())
-        return "" if fits and satisfies_all(peer, info, options.where) else "the peer does not suit it"
+        lacking = sum(free[name] < amount for name, amount in options.requires.items())
+        return lacking + sum(not satisfies(peer, info, each) for each in options.where)
 
     def _is_throttled(self, task: TaskModel, throttle: Throttle) -> bool:
         key = task.request.namespace, throttle.key
@@ -304,6 +321,7 @@ class Claims(Rule):
         if not ready or len(ready) > MAX_COMPARED or self._has_other_obstacles():
             return
         self._check_admitted(ready)
+        self._check_explanation(ready[model.store.now.index % len(ready)], ready)
         for peer, session in model.sessions.items():
             offered = model.machine.ready_for(model.machine.sessions[peer], len(ready))
             served = [task for task in ready if task.current_handler in session.info.handlers]
@@ -315,6 +333,41 @@ class Claims(Rule):
             claimable = {task.id for task in ready if self._is_claimable(task, peer)}
             is_right = claimable == {record.id for record in offered}
             self.require(is_right, "peer {} plans for {}, which are not the tasks that it may claim", peer, claimable)
+            self._check_candidates(peer, offered)
+
+    def _check_candidates(self, peer: str, offered: list[Task]) -> None:
+        """Check that a peer chooses in the order of the queue, and keeps resources free only for starved tasks."""
+        machine, session = self.model.machine, self.model.machine.sessions[peer]
+        candidates = machine.assignment_candidates(session, session.info.handlers, MAX_COMPARED)
+        starved = [self.model.live[each.id] for each in candidates if each not in offered]
+        self.require(starved or candidates == offered, "peer {} chooses its tasks in the wrong order", peer)
+        for task in starved:
+            is_right = self._count_unmet(task, peer) and task.ready_at + STARVATION_MS <= self.model.elapsed
+            self.require(is_right, "peer {} keeps resources free for task {}, which is not starved", peer, task.id)
+
+    def _check_explanation(self, task: TaskModel, ready: list[TaskModel]) -> None:
+        """Check that a user learns which peers can start a task, and what the others lack."""
+        model, machine = self.model, self.model.machine
+        record = machine.tasks[task.id]
+        explanation, is_throttled = machine.explain(record), model.store.throttle_index.is_waiting(record)
+        serving = [
+            each for each in explanation.peers if task.current_handler in model.sessions[each.peer].info.handlers
+        ]
+        suited = [each.peer for each in serving if not (is_throttled or self._find_obstacle(task, each.peer))]
+        # The free resources of a paused peer hide the reason, although the task must wait for those of another peer.
+        may_hide = task.options.requires and any(("peer", each.peer) in self._pauses for each in serving)
+        is_right = not suited if machine.blocking_reason(record) else bool(suited or may_hide)
+        self.require(is_right, "task {} has the wrong reason", task.id)
+        for each in serving:
+            is_busy = each.peer in suited and self._is_busy(each.peer)
+            shown = each.blocking_reason in ("", BUSY), each.blocking_reason == BUSY, len(each.missing)
+            expected = each.peer in suited, is_busy, 1 if is_busy else self._count_unmet(task, each.peer)
+            self.require(shown == expected, "task {} has the wrong explanation {}", task.id, each)
+        rivals = [each for each in ready if each.request.namespace == task.request.namespace]
+        self.require(explanation.ahead < len(rivals), "task {} has {} tasks ahead", task.id, explanation.ahead)
+        if peer := machine.reserving_peer(record):
+            is_right = self._count_unmet(task, peer) > 0 and all(map(self._is_busy, suited))
+            self.require(is_right, "peer {} keeps resources free for task {} without need", peer, task.id)
 
     def _is_claimable(self, task: TaskModel, peer: str) -> bool:
         pools = self.model.machine.claimable.pools_of(self.model.store.tasks.records[task.id])
@@ -334,7 +387,7 @@ class Claims(Rule):
         )
 
     def _check_admitted(self, ready: list[TaskModel]) -> None:
-        """Check that a throttle with room admits one of its tasks."""
+        """Check that a throttle with room admits one of its tasks, and that it admits them in their order."""
         model = self.model
         stopping = [each.task.unique_key or each.task.id for each in model.stopping.values()]
         queues = defaultdict[tuple[str, str], list[TaskModel]](list)
@@ -350,11 +403,12 @@ class Claims(Rule):
             is_uncertain = (
                 limits.starts and self._unknown_starts.get(key, -limits.per_ms) > model.elapsed - limits.per_ms
             )
-            is_held_back = all(
-                model.store.throttle_index.is_waiting(model.store.tasks.records[task.id]) for task in tasks
-            )
-            is_right = is_uncertain or not is_held_back or self._is_throttled(tasks[0], limits)
+            records = sorted([model.store.tasks.records[task.id] for task in tasks], key=self._sort_key)
+            is_waiting = model.store.throttle_index.is_waiting
+            is_right = is_uncertain or not all(map(is_waiting, records)) or self._is_throttled(tasks[0], limits)
             self.require(is_right, "the throttle {} has room, but admits no task", key)
+            waits = [is_waiting(record) for record in records if not (_may_be_moved(record) or record.failures)]
+            self.require(waits == sorted(waits), "the throttle {} admits a task before its turn", key)
 
     def _check_priorities(self) -> None:
         """Check that a task inherits no priority or deadline that its unfinished dependents do not have."""
@@ -377,12 +431,29 @@ class Claims(Rule):
             for first, second in pairwise(records):
                 is_sorted = sort_priority(first) >= sort_priority(second)
                 self.require(is_sorted, "task {} goes before the higher priority of task {}", first.id, second.id)
-            plain = [self._sort_key(record) for record in records if not self._has_own_place(record)]
+            awake = [record for record in records if not record.is_woken_by_timer]
+            self._check_turns(records, lambda record: record.is_woken_by_timer)
+            self._check_turns(awake, is_workflow_work)
+            plain = [self._sort_key(each) for each in awake if not (is_workflow_work(each) or _may_be_moved(each))]
             self.require(plain == sorted(plain), "the tasks of a queue are not in the order of their waiting time")
+            for group in (awake, [record for record in records if record.is_woken_by_timer]):
+                ranks = [
+                    (-sort_priority(record), self.model.live[record.id].start_rank or inf)
+                    for record in group
+                    if is_workflow_work(record) and not (record.deadline_ms or self.model.live[record.id].was_adopted)
+                ]
+                self.require(ranks == sorted(ranks), "the work of a later workflow goes before that of an earlier one")
         for record in offered:
             has_waited = self.model.live[record.id].ready_at < self.model.elapsed - PROMOTION_AGE_MS
             is_early = sort_priority(record) == PROMOTED and not has_waited and not priority_offset_of(record)
             self.require(not is_early or self._may_have_had_boost(record), "task {} was promoted too early", record.id)
+
+    def _check_turns(self, records: list[Task], must_yield: Callable[[Task], bool]) -> None:
+        """Check that one kind of task leaves every second start to the others of its priority."""
+        for position, (first, second) in enumerate(pairwise(records)):
+            if must_yield(first) and must_yield(second):
+                later = [each for each in records[position:] if sort_priority(each) == sort_priority(first)]
+                self.require(all(map(must_yield, later)), "task {} takes the turn of another kind of task", second.id)
 
     def _may_have_had_boost(self, record: Task) -> bool:
         """Return whether a plugin, a deadline or a dependent can have added to the time that a task has waited."""
@@ -391,13 +462,6 @@ class Claims(Rule):
         if record.options is not None and record.options.debounce_ms:
             return True  # The task keeps its place in the queue if a submission replaces the one that had a deadline.
         return bool(record.deadline_ms) or any(record.id in each.request.after for each in self.model.tasks.values())
-
-    def _has_own_place(self, record: Task) -> bool:
-        """Return whether a workflow, a plugin, a deadline or a dependent may move a task within its priority."""
-        runtime = record.runtime or EMPTY_RUNTIME
-        has_plugin = record.options is not None and record.options.priority_offset_ms is not None
-        is_urgent = record.deadline_ms or runtime.inherited != EMPTY_RUNTIME.inherited
-        return bool(has_plugin or is_urgent or record.lineage or runtime.workflow_role or runtime.plans)
 
     def _sort_key(self, record: Task) -> tuple[int, int, int]:
         task = self.model.live[record.id]

@@ -230,8 +230,8 @@ class TaskLifecycle(Rule):
         if is_new:
             model.newest_with_key[key] = task.id
             task.awaits_turn = len(holders) > 1 or any(each.awaits_turn for each in holders)
-            if holders and holders[-1].options.debounce_ms:
-                holders[-1].is_superseded = True
+            for holder in holders:
+                holder.is_superseded |= holder.options.debounce_ms > 0
             if task.request.supersedes in model.tasks:
                 model.tasks[task.request.supersedes].is_superseded = True
         elif holders and not task.is_adopted:

@@ -26,6 +26,7 @@ from quorate.netsim.rules.failures import Breakers, FailureReports, Rollouts
 from quorate.netsim.rules.history import History
 from quorate.netsim.rules.leases import ClientSessions, Recovery
 from quorate.netsim.rules.lifecycle import TaskLifecycle
+from quorate.netsim.rules.listings import Listings
 from quorate.netsim.rules.locks import Locks
 from quorate.netsim.rules.model import Model
 from quorate.netsim.rules.queries import Queries
@@ -65,6 +66,7 @@ RULES: tuple[type[Rule], ...] = (
     Shards,
     Administration,
     Queries,
+    Listings,
 )
 """The rules in the order in which they see commands and events."""
 GENERAL_REJECTIONS = frozenset({"unknown_blob", "cross_shard", "wrong_shard.group", "wrong_shard.new"})

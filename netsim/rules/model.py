@@ -146,6 +146,8 @@ class TaskModel(Struct, eq=False):
     has_journal: bool = False
     has_run: bool = False
     """Whether it has started as a workflow since its submission or its retry."""
+    start_rank: int = 0
+    """The fencing token with which its current run, or that of its workflow, has started."""
     restarts: int = 0
     suspended_at: int | None = None
     """The length of the journal at the suspension."""
@@ -340,6 +342,11 @@ class Model:
     def find_caller(self, task: TaskModel) -> TaskModel | None:
         parent = self.live.get(task.parent) if task.parent else None
         return parent if parent and task.id in parent.journal.children else None
+
+    def find_root(self, task: TaskModel) -> TaskModel:
+        while task.parent is not None and task.parent in self.tasks:
+            task = self.tasks[task.parent]
+        return task
 
     def iter_dependencies(self, task: TaskModel) -> Iterator[TaskModel]:
         """Yield a task's dependencies, except for the stored results on which the merge of a conflict depends."""

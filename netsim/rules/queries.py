@@ -53,9 +53,7 @@ class Queries(Rule):
 
     def _check_origin(self, task: TaskModel, record: Task) -> None:
         """Check a new task's root, and the types by which a worker tells a deploy from invalid arguments."""
-        model, root = self.model, task
-        while root.parent is not None and root.parent in model.tasks:
-            root = model.tasks[root.parent]
+        model, root = self.model, self.model.find_root(task)
         self.require(not record.lineage or record.lineage.root == root.id, "task {} has the wrong root", task.id)
         declared = model.store.declaration_of(record.handler)
         # A run for unread signals has the types with which the oldest of them was sent.

@@ -58,6 +58,7 @@ def summarize_outcome(task: TaskModel) -> Entry:
 
 def _start(model: Model, task: TaskModel) -> None:
     model.hold_throttle(task)
+    task.start_rank = task.start_rank or task.fence
     if not task.journal.is_started:
         model.owe(task, j.Started, None)
     task.journal.is_started = task.has_journal = task.has_run = True
@@ -208,16 +209,17 @@ class Workflows(Rule):
         plan.admit(task.id)
         repeats.expect(plan)
         for new in children:
-            self._link(new, priority)
+            self._link(new, priority, task.start_rank)
         yield None
         self._check_links(children, calls, priority)
 
-    def _link(self, new: NewTask, priority: int) -> None:
+    def _link(self, new: NewTask, priority: int, start_rank: int) -> None:
         child = self.model.tasks[new.id]
         if child.state is SUCCEEDED:  # It has succeeded since the workflow failed, and must not run again.
             child.withheld = summarize_outcome(child)
             _report(self.model, child)
             return
+        child.start_rank = start_rank
         own = child.request.priority
         child.request = replace(
             child.request, inherits_priority=new.inherits_priority, priority=priority if new.inherits_priority else own
@@ -370,6 +372,7 @@ class Workflows(Rule):
             inherited_fate=old.inherited_fate,
         )
         task.restarts += 1
+        task.start_rank = 0
         task.raised_type, task.is_cancellation_new = None, False
         if task.cancellation is not None:
             self.model.owe(task, j.CancelRequested, None)
