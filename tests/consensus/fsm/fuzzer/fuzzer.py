@@ -52,6 +52,9 @@ THEMES: dict[str, tuple[str, ...]] = {
     "fairness": ("queues", "tenant", "priority", "twin", "set_namespace", "restore", "batches", "pause", "deadline"),
     "cleanups": ("signal", "cancel", "restarts", "calls", "cancelled calls", "throttle", "total timeout", "waiting"),
     "resumption": ("checkpoints", "choose_checkpoint", "manage_schedule", "configure", "staged batches", "late"),
+    "staging": ("staged batches", "batches", "dependencies", "idempotency key", "unique key", "stop_peer", "purge"),
+    "placement": ("resources", "placement", "priority", "stop_peer", "pause", "calls", "holds", "slow stop"),
+    "large values": ("use_blobs", "few blobs", "checkpoints", "calls", "upload", "waiting", "late"),
     "anything": (),
 }  # fmt: skip
 """Features that matter mostly in combination. Each seed has one theme, and uses most of its features."""

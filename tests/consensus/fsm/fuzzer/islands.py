@@ -57,6 +57,8 @@ def upload(fuzzer: Fuzzer) -> None:
         resolution = rng.choice(("cluster", "island", "island", "merge", "merge", "compensate"))
         fuzzer.propose(c.ResolveConflict(conflict.number + (rng.random() < 0.05), resolution, "ann"))  # type: ignore[arg-type]
         return
+    if not tasks.has_room(fuzzer, 10):
+        return  # Each merge of a task's conflicts restarts the others, so dozens of them would take too long.
     episode = c.PartitionEpisode(rng.choice("ab"), rng.randrange(2), fuzzer.log.wall_ms)
     known = queries.episode((episode.peer, episode.started_ms))
     first = max(0, (known.uploaded if known else 0) + rng.choice((0,) * 12 + (-1, -1, 1)))

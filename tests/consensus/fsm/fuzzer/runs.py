@@ -183,7 +183,7 @@ def drain(fuzzer: Fuzzer) -> None:
     commands += [c.ExpireDeclarations(peer, is_member=False) for peer in peers.PEERS if machine.schedules.records]
     commands += [c.DeleteSchedule(*address) for address in machine.schedules.records]
     fuzzer.commit()
-    for turn in range(1, 1_000):  # Each merge of a task's conflicts makes the other merges start again.
+    for turn in range(1, 1_000):
         if not (machine.tasks or machine.stopping or machine.next_due()[0] == 0):
             break
         _help_tasks(fuzzer, turn)
@@ -191,8 +191,11 @@ def drain(fuzzer: Fuzzer) -> None:
     assert not machine.tasks, f"some tasks never end: {[(task.id, task.state) for task in machine.tasks.values()]}"
     with shrunk({"housekeeping.BUDGET": 1_000}):
         fuzzer.commit(Entry(commands=islands.list_settlements(fuzzer)))
-        has_rows = any(share.blocks for share in machine.history_shares.values())
-        assert machine.next_due()[0] is not None or not has_rows, "an idle cluster never expires its history"
+        while any(share.blocks for share in machine.history_shares.values()):
+            due, _ = machine.next_due()
+            assert due is not None, "an idle cluster never expires its history"
+            assert due < 400 * DAY_MS, "the history outlasts its retention"
+            fuzzer.commit(Entry(max(due - fuzzer.log.elapsed, 0) + DAY_MS // 2))
         for _ in range(3):
             fuzzer.commit(Entry(40 * DAY_MS))
     left = [name for name, table in machine._store.tables.items() if table.records and name not in PERMANENT_TABLES]

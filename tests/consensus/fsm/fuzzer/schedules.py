@@ -30,11 +30,12 @@ def _new_spec(fuzzer: Fuzzer) -> ScheduleSpec:
 def declare(fuzzer: Fuzzer, peer: str, *, deploys: bool) -> tuple[DeclaredSchedule, ...]:
     """Return the schedules in a peer's code. A deploy may bring new ones, or those of another peer."""
     sources = [(each.name, source) for each in fuzzer.machine.schedules.records.values() for source in each.sources]
-    if not deploys or not fuzzer.has("manage_schedule", SHARE) or not fuzzer.has("declared schedules"):
-        return tuple(DeclaredSchedule("default", name, source.spec) for name, source in sources if source.peer == peer)
-    others = [(name, each.spec) for name, each in sources]
-    name, spec = fuzzer.rng.choice([(fuzzer.rng.choice(NAMES), _new_spec(fuzzer)), *others])
-    return (DeclaredSchedule("default", name, spec),) * (fuzzer.rng.random() < 0.7)
+    specs = {name: source.spec for name, source in sources if source.peer == peer}
+    if deploys and fuzzer.has("manage_schedule", SHARE) and fuzzer.has("declared schedules"):
+        others = [(name, each.spec) for name, each in sources]
+        name, spec = fuzzer.rng.choice([(fuzzer.rng.choice(NAMES), _new_spec(fuzzer)), *others])
+        specs = {name: spec for name, spec in (specs | {name: spec}).items() if fuzzer.rng.random() < 0.7}
+    return tuple(DeclaredSchedule("default", name, spec) for name, spec in specs.items())
 
 
 @action(SHARE, 4)

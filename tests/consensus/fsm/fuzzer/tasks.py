@@ -133,16 +133,19 @@ def new_request(fuzzer: Fuzzer, earlier: Sequence[NewTask] = (), *, may_signal: 
         new = replace(new, key=rng.choice("klm"), digest=b"other" if rng.random() < 0.1 else new.handler.encode())
     if maybe("outbox", 0.3, 0.3):
         new = replace(new, waited_ms=rng.choice((300, 5_000)))
-    if may_signal and (new.handler != "job" or rng.random() < 0.05) and maybe("signal with start", 0.8, 1.3):
+    # Only a workflow reads signals, and no workflow runs in a minority partition.
+    is_receiver = new.handler != "job" or (rng.random() < 0.05 and not fuzzer.has("upload", ISLANDS))
+    if may_signal and is_receiver and maybe("signal with start", 0.8, 1.3):
         signal = StartSignal(rng.choice(("go", "go", "stop")), b"%d" % fuzzer.number(), maybe("update"))
         key = f"start-{rng.randrange(fuzzer.choose('keys', (4, 999)))}" if signal.is_update else new.key
         return with_options(replace(new, signal=signal, key=key, digest=key.encode()), unique_key="s")
     key = fuzzer.choose("shared key", ("s", "s", "u"))
+    # A digest covers the unique key, so a request from a minority partition, which has none, is never the same.
+    unique = with_options(replace(new, digest=new.digest and new.digest + key.encode()), unique_key=key)
     if maybe("debounce", 0.6, 0.7):
-        return with_options(
-            replace(new, held=maybe("held", 0.1)), unique_key=key, debounce_ms=500, debounce_max_ms=rng.choice((0, 800))
-        )
-    new = with_options(new, unique_key=key) if maybe("unique key", 0.6) else new
+        unique = replace(unique, held=maybe("held", 0.1))
+        return with_options(unique, debounce_ms=500, debounce_max_ms=rng.choice((0, 800)))
+    new = unique if maybe("unique key", 0.6) else new
     new = replace(new, held=maybe("held", 0.2), delay_ms=700 * maybe("delay", 0.3, 0.6))
     new = replace(new, not_before_ms=(fuzzer.machine.scheduling_ms + 700) * maybe("start time", 0.3, 0.4))
     return with_dependencies(fuzzer, new, earlier)
@@ -268,7 +271,8 @@ def submit_invalid(fuzzer: Fuzzer) -> None:
         (replace(first, signal=StartSignal("go", b"1")),),
         (with_options(first, config="missing@1"),),
     )
-    fuzzer.entry.commands.append(c.Submit(fuzzer.rng.choice(requests), fuzzer.machine.index))
+    # A purge in the same entry would free the duplicate ID, although a peer never gives an ID to a second task.
+    fuzzer.entry.commands.insert(0, c.Submit(fuzzer.rng.choice(requests), fuzzer.machine.index))
 
 
 @action(0.5)

@@ -181,7 +181,8 @@ class Run:
             self.write(j.Called(step, "send", "go"), j.Ended(step, b"null"), signal=signal)
         elif tasks.has_room(fuzzer, 2) and maybe("detached tasks", 0.2, 0.6):
             stage = tasks.new_requests(fuzzer)
-            kind = "task" if maybe("invalid writes", 0.3, 0.2) else "detached"
+            # A child with a key is rejected. One without could depend on its own workflow, and would never start.
+            kind = "task" if any(new.key for new in stage.tasks) and maybe("invalid writes", 0.5, 0.2) else "detached"
             self.write(*[j.Called(new.id, kind, new.handler) for new in stage.tasks], tasks=stage)  # type: ignore[arg-type]
         elif maybe("steps", 0.2):
             self.write(j.Called(step, "step", "charge"), j.Ended(step, b"1"), effects=new_effects(fuzzer, self.task.id))
