@@ -31,6 +31,7 @@ from quorate.consensus.fsm.records.workflows import InheritedFate, NextRun, Work
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.workflows import backlogs, journals, updates
+from quorate.scheduling.model.failures import was_retried
 from quorate.scheduling.model.journal import (
     Called,
     CancelRequested,
@@ -313,7 +314,10 @@ def _create_next_run(store: Store, task: Task, record: WorkflowRecord, dropped_u
     so that an operator can retry it.
     """
     request, types_digest = _decode_start(backlogs.find_oldest(store, record).start)
-    run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}")
+    # A retry from the start can pass on the same signal from a journal of the same length. Without the suffix, it would
+    # repeat the ID of the earlier next run, which only the history may still have.
+    suffix = f"/{store.now.tickets}" if was_retried(task) else ""
+    run = store.derive_unused_id(request.id, f"run/{task.seq}/{record.restarts}/{record.length}{suffix}")
     dropped_by = "" if dropped_until is None else task.id  # A next run with `dropped_by` fails at once.
     store.next_runs.append(NextRun(replace(request, id=run), types_digest, dropped_by))
     # Backlog numbers come from the same counter as lock tickets, so no signal has a number above its current value.

@@ -11,6 +11,7 @@ from quorate.consensus.fsm.records.sort_keys import effective_priority
 from quorate.consensus.fsm.store.workflows import CHUNK_BYTES
 from quorate.consensus.fsm.workflows import journals
 from quorate.consensus.protocol.commands import (
+    AppendJournal,
     Cancel,
     Claim,
     CloseSession,
@@ -51,9 +52,10 @@ from quorate.scheduling.model.journal import (
     Suspend,
     Tick,
     TimedOut,
+    WorkflowStatus,
 )
 from quorate.scheduling.model.options import HandlerCall, TaskOptions
-from quorate.scheduling.model.task import Retry, TaskError
+from quorate.scheduling.model.task import Retry, StartSignal, TaskError, TaskId
 from tests.consensus.fsm.harness import START_MS, check_invariants, encode, id_of, is_due, new
 from tests.consensus.fsm.workflows.workflow_harness import WorkflowHarness
 
@@ -721,3 +723,22 @@ def test_workflow_that_has_read_its_signals_ends_without_decoding_its_journal(mo
     monkeypatch.setattr(journals, "read", lambda *_: pytest.fail("the journal was decoded"))
     log.end(1, outcome)
     assert log.ended(1).state == "succeeded"
+
+
+def test_retry_from_the_start_gives_its_next_run_an_id_that_the_history_does_not_have(log: WorkflowHarness) -> None:
+    def fail_after_reading(task: TaskId, name: str, *records: Tick) -> None:
+        (fence,) = map(int, log.done(Claim("a", 1, ((task, log.machine.tasks[task].started_attempts),))))
+        status = WorkflowStatus(log.machine.workflows.read(task).length, {name: 1})
+        log.done(AppendJournal(task, fence, 0, status, (*records, Raised(error_type="Broken"))))
+        log.done(Finish(task, fence, (SetError(TaskError("Broken", ""), None),)))
+
+    for number, name in enumerate(["first", "never read", "second"], 1):
+        log.submit(new(number, handler="flow", options=TaskOptions(unique_key="k"), signal=StartSignal(name, b"1")))
+    fail_after_reading(ONE, "first")
+    (earlier_run,) = log.machine.tasks
+    log.done(RetryTask(ONE, choice="start"))
+    fail_after_reading(earlier_run, "second")
+    log.wait(2 * TOMBSTONE_MS)
+    fail_after_reading(ONE, "first", Tick())  # The journal is as long as at the first failure.
+    (later_run,) = log.machine.tasks
+    assert later_run != earlier_run
