@@ -340,7 +340,9 @@ class Claims(Rule):
         machine, session = self.model.machine, self.model.machine.sessions[peer]
         candidates = machine.assignment_candidates(session, session.info.handlers, MAX_COMPARED)
         starved = [self.model.live[each.id] for each in candidates if each not in offered]
+        # A starved task takes one of the turns of its queue and its kind, which can change the order of the others.
         self.require(starved or candidates == offered, "peer {} chooses its tasks in the wrong order", peer)
+        self.require(len(candidates) == len(starved) + len(offered), "peer {} overlooks a task", peer)
         for task in starved:
             is_right = self._count_unmet(task, peer) and task.ready_at + STARVATION_MS <= self.model.elapsed
             self.require(is_right, "peer {} keeps resources free for task {}, which is not starved", peer, task.id)
@@ -363,8 +365,11 @@ class Claims(Rule):
             shown = each.blocking_reason in ("", BUSY), each.blocking_reason == BUSY, len(each.missing)
             expected = each.peer in suited, is_busy, 1 if is_busy else self._count_unmet(task, each.peer)
             self.require(shown == expected, "task {} has the wrong explanation {}", task.id, each)
-        rivals = [each for each in ready if each.request.namespace == task.request.namespace]
-        self.require(explanation.ahead < len(rivals), "task {} has {} tasks ahead", task.id, explanation.ahead)
+        queue = [machine.tasks[each.id] for each in ready]
+        queue = [each for each in queue if (each.namespace, each.queue) == (record.namespace, record.queue)]
+        if not (model.stopping or any(each.options or each.runtime for each in queue)):
+            ahead = sum(self._sort_key(each) < self._sort_key(record) for each in queue)
+            self.require(explanation.ahead == ahead, "task {} must have {} tasks ahead of it", task.id, ahead)
         if peer := machine.reserving_peer(record):
             is_right = self._count_unmet(task, peer) > 0 and all(map(self._is_busy, suited))
             self.require(is_right, "peer {} keeps resources free for task {} without need", peer, task.id)

@@ -55,7 +55,9 @@ class Listings(Rule):
         task = live[index // len(CRITERIA) % len(live)]
         if value := value_of(model, task):
             expected = [each.id for each in live if value_of(model, each) == value]
-            found = [each for each in self._list(TaskFilter(**{name: value})) if name != "reason" or each in expected]
+            # The reason of a ready task depends on the peers, and the rules for claims check it.
+            listed = self._list(TaskFilter(**{name: value}))
+            found = [each for each in listed if name != "reason" or model.live[each].state is not READY]
             self.require(found == expected, "the filter {}={} selects {} instead of {}", name, value, found, expected)
         self._check_waits(task, live)
 

@@ -50,6 +50,7 @@ class Queries(Rule):
             self._check_results(task, self.model.machine.results_for(record))
 
     def _check_results(self, task: TaskModel, results: dict[TaskId, bytes]) -> None:
+        self.require(results.keys() <= set(task.request.after), "task {} receives an unrelated result", task.id)
         for each in self.model.iter_dependencies(task):
             # A retry keeps the outcome that the task had seen if the dependency has run again and was then deleted.
             is_lost = (each.was_retried or each.was_adopted) and not self.model.is_retained(each.row)
