@@ -45,6 +45,7 @@ class BankCluster(LiveCluster):
         self.wait_for_exit(peer, TIMEOUT_S)
 
     def take_snapshots(self, peers: str) -> None:
+        """Make peers take a snapshot, by downloading a backup from each and discarding it."""
         for peer in peers:
             with quorate.Client(self.url(peer), timeout=TIMEOUT_S) as client:
                 client.operations.backup(len)

@@ -19,9 +19,11 @@ from quorate.scheduling.model.lifecycle import RETRYING, WAITING
 from quorate.scheduling.model.task import TERMINAL_STATES, State
 
 TASKS_PER_STEP: Final = 2_000
+"""The number of tasks that an exact count examines before it lets other work run."""
 MAX_COUNTED: Final = 5_000
 """The number of unfinished tasks, and of finished tasks in each state, that are examined for the counts."""
 COUNTED_PER_STEP: Final = 500
+"""The same as `TASKS_PER_STEP` for the counts by state, which do more work for each task."""
 
 
 async def count_matching(service: HttpService, task_filter: TaskFilter) -> int:

@@ -31,8 +31,8 @@ SAMPLE_COLUMNS = ("id", "state", "handler", "namespace", "queue")
 def bulk() -> None:
     """Change all tasks that match a filter.
 
-    Each command asks you to confirm the number of matching tasks, unless you pass --yes. It lists the tasks that it
-    could not change, and then exits with a non-zero code.
+    Each command asks you to confirm the number of matching tasks, unless you pass --yes COUNT. It lists the tasks that
+    it could not change, and then exits with a non-zero code.
     """
 
 
