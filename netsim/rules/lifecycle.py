@@ -213,6 +213,10 @@ class TaskLifecycle(Rule):
         for dependency in request.after:  # The dependency may be created later in the same step.
             model.dependents[dependency][task.id] = None
         for each in model.iter_dependencies(task):
+            kept = model.machine.tombstones.get(each.id) if event.kind == "retried" else None
+            if kept and each.has_ended and (each.was_retried or each.was_adopted) and not model.is_retained(each.row):
+                # The dependency has run again and was deleted. Only the outcome that this task had seen remains.
+                each.state, each.result = kept.state, kept.result
             if each.has_ended and each.state is not SUCCEEDED and not request.run_after_failure:
                 task.unnoticed_failures.add(each.id)
         # A task may also wait briefly for a dependency that has ended, until the earlier dependents have been told.

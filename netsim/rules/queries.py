@@ -47,16 +47,9 @@ class Queries(Rule):
         elif event.kind == "running" and record.types_digest:
             self._check_expected_types(task, record)
         if event.kind == "running" and task.request.after and not task.has_journal:
-            self._check_results(task, self.model.machine.results_for(record))
-
-    def _check_results(self, task: TaskModel, results: dict[TaskId, bytes]) -> None:
-        self.require(results.keys() <= set(task.request.after), "task {} receives an unrelated result", task.id)
-        for each in self.model.iter_dependencies(task):
-            # A retry keeps the outcome that the task had seen if the dependency has run again and was then deleted.
-            is_lost = (each.was_retried or each.was_adopted) and not self.model.is_retained(each.row)
-            is_right = results.get(each.id) == (each.result if each.state is SUCCEEDED else None)
-            is_right |= is_lost and task.was_retried and each.id not in results
-            self.require(is_right, "task {} does not receive the result of task {}", task.id, each.id)
+            results = {each.id: each.result for each in self.model.iter_dependencies(task) if each.state is SUCCEEDED}
+            is_right = self.model.machine.results_for(record) == results
+            self.require(is_right, "task {} does not receive the results of its dependencies", task.id)
 
     def _check_origin(self, task: TaskModel, record: Task) -> None:
         """Check a new task's root, and the types by which a worker tells a deploy from invalid arguments."""
