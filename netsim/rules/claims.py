@@ -300,7 +300,7 @@ class Claims(Rule):
         obstacle = self._find_obstacle(task, event.peer)
         self.require(not obstacle, "task {} has started although {}", task.id, obstacle)
         rivals = [each for each in model.list_key_holders(task.unique_key, task.id) if each.state is RUNNING]
-        is_alone = task.is_failing or all(each.is_failing or each.was_adopted for each in rivals)
+        is_alone = task.is_failing or task.was_adopted or all(each.is_failing or each.was_adopted for each in rivals)
         self.require(is_alone, "task {} runs beside another task with its unique key", task.id)
         running = sum(each.peer == event.peer for each in model.running.values())
         self.require(
