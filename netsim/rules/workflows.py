@@ -151,6 +151,8 @@ def _report(model: Model, child: TaskModel) -> None:
         parent.journal.earlier_children.remove(child.id)
     if child.id in parent.abandoned:
         parent.abandoned = [each for each in parent.abandoned if each != child.id]
+        # If an operator has retried the child, the call has ended before housekeeping could cancel that retry.
+        child.is_orphan &= bool(parent.abandoned)
         _report(model, parent)
 
 
