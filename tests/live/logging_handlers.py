@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from pathlib import Path
 
 import quorate
@@ -69,13 +70,14 @@ def noisy(lines: int) -> None:
 
 @quorate.task("logs.gated")
 def gated(gate: str) -> None:
-    """Report progress, and run until the file `gate` exists."""
+    """Report progress, and run until the file `gate` exists. The first attempt runs until it is killed."""
     context = quorate.current()
     log.info("begin %d", context.attempt)
     for done in range(1, 401):
         context.progress(done, 1_000, "\x1b[31mresizing")
-    while not Path(gate).exists() and context.sleep(0.02):
-        continue
+    # A worker outlives its killed peer for a moment, in which it could see the file and log its end.
+    while context.attempt == 1 or not Path(gate).exists():
+        time.sleep(0.02)
     log.info("end %d", context.attempt)
 
 
