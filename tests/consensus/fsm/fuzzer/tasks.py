@@ -282,9 +282,8 @@ def retry_invalid(fuzzer: Fuzzer) -> None:
     rows = {row.id: row for applied in fuzzer.applied for row in applied.result.ended}
     if row := fuzzer.pick(rows.values()):
         if row.key and not machine.history_floor().retains(row) and fuzzer.replica.find(row.id) is None:
-            request = look_up(
-                fuzzer, [replace(new_task(fuzzer), namespace=row.namespace, key=row.key, digest=row.digest)]
-            )
+            same = replace(new_task(fuzzer, row.handler), namespace=row.namespace, key=row.key, digest=row.digest)
+            request = look_up(fuzzer, [same])
             fuzzer.entry.commands += [c.Submit(request.tasks, machine.index, request.found)] * bool(request.tasks)
         has_lost_key = machine.by_key(row.namespace, row.key) in machine.tasks.keys() - {row.id}
         if has_lost_key or fuzzer.rng.random() < 0.1:
