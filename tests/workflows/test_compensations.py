@@ -4,7 +4,7 @@
 
 import asyncio
 import contextlib
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -595,3 +595,30 @@ def test_compensation_that_is_added_before_a_retry_runs_after_the_next_failure(s
     assert services.list_effects() == ["ship"]
     handle.retry().exception()
     assert services.list_effects() == []
+
+
+def test_result_of_the_previous_release_holds_a_saga_instead_of_undoing_it(cluster: Cluster) -> None:
+    def deploy(result_type: Any) -> Any:
+        @quorate.task("charge")
+        def charge() -> result_type:
+            quorate.current().sleep(MINUTE)
+            return result_type(Decimal(1), b"")
+
+        @charge.compensation
+        @quorate.task("refund")
+        def refund() -> None:
+            cluster.effect("refund")
+
+        @quorate.workflow("order")
+        def order() -> None:
+            with quorate.saga():
+                charge()
+
+        cluster.deploy(order, charge, refund)
+        return order
+
+    handle = deploy(Receipt).submit()
+    cluster.run(30)
+    deploy(make_dataclass("Receipt", [("currency", str)], bases=(Receipt,)))
+    cluster.run(20 * MINUTE)
+    assert (handle.state, cluster.effects("refund")) == ("held", [])
