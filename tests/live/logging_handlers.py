@@ -7,7 +7,6 @@ import os
 import signal
 import sys
 import threading
-import time
 from pathlib import Path
 
 import quorate
@@ -75,9 +74,10 @@ def gated(gate: str) -> None:
     log.info("begin %d", context.attempt)
     for done in range(1, 401):
         context.progress(done, 1_000, "\x1b[31mresizing")
-    # A worker outlives its killed peer for a moment, in which it could see the file and log its end.
-    while context.attempt == 1 or not Path(gate).exists():
-        time.sleep(0.02)
+    if context.attempt == 1:
+        threading.Event().wait()  # A worker outlives its killed peer for a moment, in which it could see the file.
+    while not Path(gate).exists() and context.sleep(0.02):
+        continue
     log.info("end %d", context.attempt)
 
 
