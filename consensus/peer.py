@@ -8,6 +8,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from math import inf
 from operator import attrgetter
 from typing import Any, cast, get_args
@@ -19,6 +20,7 @@ from quorate.consensus.admin.clones import CloneGuard
 from quorate.consensus.admin.erasure import Eraser
 from quorate.consensus.admin.membership import MembershipManager
 from quorate.consensus.admin.supersession import SupersessionDetector
+from quorate.consensus.admin.temporary_peers import TemporaryPeers
 from quorate.consensus.admin.undecodable import UndecodableFilter
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.admin.validation import MessageValidator
@@ -47,6 +49,7 @@ from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.commands import PeerDescriptor, Refused
 from quorate.consensus.protocol.commands.cluster import RetentionLimits
 from quorate.consensus.protocol.lineage import Lineage
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import PeerId, Ports
 from quorate.consensus.protocol.revocations import Certificate, is_certificate_revoked
@@ -56,6 +59,7 @@ from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.reactor import EventSink, Subscription, TaskCallback
 from quorate.consensus.replica.replica import Replica
 from quorate.consensus.replica.settings import PeerSettings
+from quorate.consensus.replica.ticker import Wait
 from quorate.consensus.status import PeerStatus, status_of
 from quorate.scheduling.cron.schedule import define_schedules
 from quorate.scheduling.model import hlc
@@ -122,6 +126,7 @@ class Peer:
         self.transfers = ManualTransfers(replica, self.leader.transfer_policy)
         self.upgrades = UpgradeManager(replica, self.proctor)
         self.membership = MembershipManager(replica, self.upgrades)
+        self.temporary_peers = TemporaryPeers(replica, self.membership.change, self._check_build)
         self.backups = BackupService(replica)
         self.eraser = Eraser(replica)
         self.clones = CloneGuard(replica)
@@ -149,6 +154,7 @@ class Peer:
                 self.eraser,
                 self.handler_rpc,
                 replica.backfill,
+                replica.lookups,
                 replica.blobs.scrubber,
                 replica.blobs,
                 self.client_keepalives,
@@ -160,6 +166,7 @@ class Peer:
                 self.transfers,
                 self.backups,
                 self.reporter,
+                self.temporary_peers,
                 self.membership,
                 self.upgrades,
                 self.supersession,
@@ -226,6 +233,8 @@ class Peer:
             messages.KeepaliveReply: replica.keepalives.on_reply,
             messages.HistoryRequest: replica.backfill.on_request,
             messages.HistoryReply: replica.backfill.on_reply,
+            messages.LookupRequest: replica.lookups.on_request,
+            messages.LookupReply: replica.lookups.on_reply,
             messages.BlobRequest: replica.blobs.transfers.on_request,
             messages.BlobChunk: replica.blobs.transfers.on_chunk,
             messages.StatusReport: leader.on_status_report,
@@ -268,6 +277,9 @@ class Peer:
             or self.raft.on_hello(hello, certificate)
         )
 
+    def _check_build(self, hello: Hello) -> str | None:
+        return self._check_schemas(hello) or self.upgrades.find_incompatibility(hello)
+
     def _check_schemas(self, hello: Hello) -> str | None:
         difference = find_schema_difference(hello.schemas)
         if not difference:
@@ -299,6 +311,8 @@ class Peer:
     def on_disconnected(self, peer: PeerId) -> None:
         self.raft.disconnected(peer)
         self.replica.divergence.on_disconnected(peer)
+        if is_temporary(peer):
+            self.upgrades.peer_levels.pop(peer, None)
         if peer == self.raft.leader:
             self.replica.proposer.resend_all()
         self.leader.on_connection_change()
@@ -358,7 +372,12 @@ class Peer:
     def stop(self, deadline: float, reply: Reply) -> None:
         """Stop claiming tasks and close the session, which requeues the attempts that this peer still holds."""
         self.replica.stopping = self.replica.closing = True
-        self.proctor.close(deadline, reply)
+        close = partial(self.proctor.close, deadline, reply)
+        if self.attempts.finishing:
+            # An outcome may still wait for a lookup or a large value. Its task would run again if the session ended.
+            self.intake.add(Wait(lambda: not self.attempts.finishing, (self.now() + deadline) / 2, close, close))
+        else:
+            close()
 
     # --- client requests
 

@@ -9,6 +9,7 @@ from quorate.consensus.execution.drain import peer_state
 from quorate.consensus.execution.proctor import Proctor
 from quorate.consensus.islands.island_mode import Island
 from quorate.consensus.leader.leader import Leader
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.raft import Raft
 from quorate.consensus.replica.replica import Replica
 
@@ -26,7 +27,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     voter: bool
     """Whether the member is a voter and still has the data directory with which it became one."""
     role: str
-    """The configured role: `voter`, `learner` or `nonvoter`. Empty before bootstrap."""
+    """The configured role: `voter`, `learner`, `nonvoter` or `worker`. Empty before bootstrap."""
     session: str
     incarnation: int
     http: str
@@ -101,7 +102,7 @@ def status_of(
                 id=member,
                 connected=raft.is_reachable(member),
                 voter=raft.is_voter(member),
-                role=config[member].role if member in config else "",
+                role="worker" if is_temporary(member) else config[member].role if member in config else "",
                 session="open" if session else "",
                 incarnation=session.incarnation if session else 0,
                 http=session.info.http if session else "",
@@ -179,6 +180,8 @@ def _check_membership(raft: Raft, superseded: str) -> ReadinessCheck:
     command = f"quorate member add {raft.me}"
     if superseded:
         return ReadinessCheck(False, superseded)
+    if is_temporary(raft.me) and raft.me not in raft.config.members:
+        return ReadinessCheck(False, "this worker is joining the cluster")
     if raft.removed:
         return ReadinessCheck(False, f"removed from this cluster; stop this peer, or add it again with: {command}")
     if raft.bootstrapped and raft.me not in raft.config.members:

@@ -40,7 +40,7 @@ class FileEraser:
     """Implements `Eraser.erase_other_files`."""
 
     _peer: Peer
-    _history: SqliteHistory
+    _history: SqliteHistory | None
     _task_logs: TaskLogStore
     _blobs: BlobDirectory
     _damaged_files: DamagedFiles
@@ -94,6 +94,8 @@ class FileEraser:
         return [task.id for task in self._peer.machine.running_on(self._peer.id)]
 
     async def _erase_history(self) -> None:
+        if self._history is None:
+            return
         peer = self._peer
         needed_bytes = 2 * self._history.disk_bytes() + peer.settings.free_space_floor_bytes
         if peer.ports.disk.free_bytes() < needed_bytes:

@@ -11,10 +11,10 @@ Invariants:
 import asyncio
 import signal
 from asyncio import FIRST_COMPLETED
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import structlog
 
@@ -33,7 +33,7 @@ from quorate.node.handlers.registry import HandlerModuleError
 from quorate.node.history.database import HistoryError
 from quorate.node.installation import SelfTestError
 from quorate.node.reloader import Reloader
-from quorate.node.server import Node
+from quorate.node.server import BaseNode, Node
 from quorate.node.settings import file_budget
 from quorate.node.system import reload_socket
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
@@ -70,8 +70,8 @@ log = structlog.get_logger("quorate.peer")
 class StartupError(Exception):
     """The peer could not start. `hint` suggests a fix."""
 
-    def __init__(self, peer_id: str, reason: str, hint: str) -> None:
-        super().__init__(f"peer {peer_id} cannot start: {reason}")
+    def __init__(self, subject: str, reason: str, hint: str) -> None:
+        super().__init__(f"{subject} cannot start: {reason}")
         self.hint = hint
 
 
@@ -88,36 +88,61 @@ def run(
 
     See `Node.start` for `require_worker` and `on_loaded`, which tunes the garbage collector by default.
     """
-    import uvloop
 
-    _raise_open_file_limit(config, peer_id)
+    async def serve_once() -> int:
+        signals = await Signals.install()
+        node = Node(config, peer_id, logging=logging, bootstrap=bootstrap)
+        return 0 if await serve(node, signals, on_loaded, require_worker=require_worker) is None else EXIT_FATAL
+
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            create_node = partial(Node, config, peer_id, logging=logging, bootstrap=bootstrap)
-            return runner.run(_run(create_node, on_loaded, require_worker=require_worker))
+        return run_in_event_loop(config, peer_id, serve_once)
     except DATA_DIRECTORY_ERRORS as error:
         data = config.peer(peer_id).data
         hint = f"The log and snapshots in {data} were not modified."
         is_incompatible = isinstance(error, IncompatibleDataDirError | HistoryError)
         if is_incompatible and rollback_copy.find_writer(data / rollback_copy.DIRECTORY_NAME):
             hint += " To return to the data from before the last upgrade, see `quorate snapshot rollback --help`."
-        raise StartupError(peer_id, str(error), hint) from error
+        raise StartupError(f"peer {peer_id}", str(error), hint) from error
     except ENVIRONMENT_ERRORS as error:
         hint = "Fix the error and restart the peer. No data was modified."
         if isinstance(error, HandlerModuleError) and config.source.lines:
             hint += f" The cluster file is {Path(config.source.file).absolute()}."
-        raise StartupError(peer_id, _format_error(error), hint) from error
+        raise StartupError(f"peer {peer_id}", format_error(error), hint) from error
+
+
+def run_in_event_loop(config: ClusterConfig, peer_id: str, main: Callable[[], Coroutine[None, None, int]]) -> int:
+    """Prepare this process to host a peer, and run `main`."""
+    import uvloop
+
+    _raise_open_file_limit(config, peer_id)
+    try:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(main())
     finally:
         ensure_sigterm_exits()  # Closing the loop has removed its handlers.
 
 
-async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *, require_worker: bool) -> int:
-    notifier = ServiceNotifier()
-    hangup = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, hangup.set)
-    stop_requested = asyncio.ensure_future(_wait_for_stop_signal())
-    await asyncio.sleep(0)  # Let that task install the signal handlers.
-    node = create_node()
+class Signals(NamedTuple):
+    """What this process exchanges with its supervisor."""
+
+    stop: asyncio.Future[None]
+    """Completes at the first SIGTERM or SIGINT."""
+    hangup: asyncio.Event
+    notifier: ServiceNotifier
+
+    @classmethod
+    async def install(cls) -> "Signals":
+        signals = cls(asyncio.ensure_future(_wait_for_stop_signal()), asyncio.Event(), ServiceNotifier())
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, signals.hangup.set)
+        await asyncio.sleep(0)  # Let the task install its handlers.
+        return signals
+
+
+async def serve(
+    node: BaseNode, signals: Signals, on_loaded: Callable[[], None] = tune_gc, *, require_worker: bool = False
+) -> BaseException | None:
+    """Start a node, and stop it when it is signalled or fails. Return its fatal error, if any."""
+    stop_requested, hangup, notifier = signals
     node.on_state_replaced = collect_replaced_state
     reloader = node.enable_reloads()
     # `systemctl reload` cannot print the cause, and on a busy peer it soon leaves the log lines of `systemctl status`.
@@ -126,10 +151,10 @@ async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *
     await asyncio.wait([starting, stop_requested], return_when=FIRST_COMPLETED)
     if stop_requested.done() and starting.cancel():
         await asyncio.wait([starting])
-        return 0
+        return None
     await starting
     start_heap_trimmer()
-    failed = asyncio.ensure_future(node.wait_for_failure())
+    failed: asyncio.Future[Any] = asyncio.ensure_future(node.wait_for_failure())
     with ExitStack() as reload_requests:
         reload_requests.callback(asyncio.ensure_future(_reload_on_hangup(hangup, reloader)).cancel)
         try:
@@ -139,10 +164,10 @@ async def _run(create_node: Callable[[], Node], on_loaded: Callable[[], None], *
             log.warning("reload_socket_failed", error=str(error), hint="`quorate cluster reload --pid` will not work")
         notifier.send("READY=1")
         await asyncio.wait([failed, stop_requested], return_when=FIRST_COMPLETED)
-    stop_requested.cancel()
-    notifier.send("STOPPING=1")
+    if stop_requested.done():
+        notifier.send("STOPPING=1")
     await node.stop()
-    return EXIT_FATAL if failed.done() else 0
+    return failed.result() if failed.done() else None
 
 
 async def _reload_on_hangup(hangup: asyncio.Event, reloader: Reloader) -> None:
@@ -187,7 +212,7 @@ def _raise_open_file_limit(config: ClusterConfig, peer_id: str) -> None:
         )
 
 
-def _format_error(error: BaseException) -> str:
+def format_error(error: BaseException) -> str:
     if not isinstance(error, OSError):
         return str(error)
     prefix = f"{error.filename}: " if error.filename else ""

@@ -1,4 +1,4 @@
-"""Assemble and run a real peer from a cluster file.
+"""Assemble and run a real peer from its configuration.
 
 Invariants:
 - All validation happens before the first port is opened or the first byte is written.
@@ -15,6 +15,7 @@ import gc
 import math
 import os
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -32,12 +33,13 @@ from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.commands import MAX_SLOTS
 from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.messages import Hello
-from quorate.consensus.protocol.ports import Ports
+from quorate.consensus.protocol.ports import HistoryPort, Ports
 from quorate.consensus.protocol.revocations import Certificate
 from quorate.consensus.raft import StartupRecovery
 from quorate.consensus.raft.core.identity import NAME as IDENTITY_FILE
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.recovery import DataDirContents
+from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.admin import rollback_copy
 from quorate.node.config import ClusterConfig
@@ -78,9 +80,10 @@ from quorate.node.system.import_path import CodeLocator, pin_import_entry
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.zones import load_zone
 from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
+from quorate.node.transport.dialer import Dialer
 from quorate.node.transport.handshake import HandshakeRejection
 from quorate.node.transport.network import Transport
-from quorate.node.usage_metrics import UsageMetrics, WorkflowCacheMetrics
+from quorate.node.usage_metrics import ProcessMetrics, UsageMetrics, WorkflowCacheMetrics
 from quorate.node.workers.pool.local_worker import LocalWorker
 from quorate.node.workers.pool.pool import OnDone, WorkerPool
 from quorate.node.workers.pool.supervisor import wait_until
@@ -129,8 +132,10 @@ class SlotFilter:
         return max(previous, sample) if sample else 0
 
 
-class Node:
-    """A peer together with its disk, history, workers, transport and HTTP server."""
+class BaseNode(ABC):
+    """A peer together with its disk and its workers. Permanent and temporary peers differ in the abstract methods."""
+
+    transport: Transport | Dialer
 
     def __init__(
         self,
@@ -156,9 +161,9 @@ class Node:
         self.me = config.peer(peer_id)
         self.host = detect_resources()
         installed = load_plugins(config)
-        self.settings = peer_settings(config, peer_id, installed)
+        self.settings = self._peer_settings(installed)
         self._open_storage: StorageFactory = installed[plugins.STORAGES].get(config.storage or "", DirectoryDisk)
-        workers = replace(worker_settings(config, peer_id, self.host, logging), interrupt_in_process=interrupt)
+        workers = replace(self._worker_settings(logging), interrupt_in_process=interrupt)
         self.pool = _create_pool(config, workers, handlers, self._on_work_done, in_process=in_process)
         self._declarations: dict[str, Declaration] = {}
         """The declarations of this peer's handlers. The HTTP server shares this dictionary."""
@@ -169,7 +174,7 @@ class Node:
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
         self._durable = asyncio.Event()
         self._housekeeper = Housekeeper(self._loop, self._keep_house, self._is_busy)
-        self._usage_sampled_at = self._pruned_at = self._inbox_cleared_at = self._files_checked_at = self._loop.time()
+        self._usage_sampled_at = self._inbox_cleared_at = self._loop.time()
         self._seen_index = 0
         self._slot_filter = SlotFilter()
         self._storage = ExitStack()
@@ -180,6 +185,26 @@ class Node:
         self._snapshots_installed = 0
         self.on_state_replaced: Callable[[], None] = lambda: None
         """Called soon after a snapshot from the leader has replaced the state machine."""
+
+    def _peer_settings(self, installed: plugins.Installed) -> PeerSettings:
+        return peer_settings(self.config, self.me.id, installed)
+
+    def _worker_settings(self, logging: LogSettings) -> WorkerSettings:
+        return worker_settings(self.config, self.me.id, self.host, logging)
+
+    @abstractmethod
+    def _open_history(self) -> HistoryPort: ...
+
+    @abstractmethod
+    def _open_transport(self) -> Transport | Dialer: ...
+
+    @abstractmethod
+    async def _serve(self, recovery: StartupRecovery, worker_deadline: float) -> None:
+        """Connect to the other peers and open the ports."""
+
+    @abstractmethod
+    def _check_environment(self, now: float) -> None:
+        """Do the periodic work that is specific to this kind of peer."""
 
     def enable_reloads(self) -> Reloader:
         """Allow reloads, before `start`. An embedded peer does not, because its own process has the application."""
@@ -240,14 +265,12 @@ class Node:
         loop = self._loop
         data = self.me.data
         entropy = SecureEntropy()
-        self.history = SqliteHistory(data, loop, self._on_disk_error, has_other_copies=len(self.settings.voters) > 1)
-        self._storage.callback(self.history.close)
-        self._history_files = identify_files(data / HISTORY_FILE)
+        history = self._open_history()
         files = BlobDirectory(data / blobs.DIRECTORY_NAME, self.settings.free_space_floor_bytes)
         files.prepare()
         self.blobs = ThreadedBlobs(files, loop, lambda: self.driver.wake())  # noqa: PLW0108 - created later
         self._services.callback(self.blobs.close)
-        self.transport = Transport(transport_settings(self.config, self.me.id, self._tls), self)
+        self.transport = self._open_transport()
         self._services.push_async_callback(self.transport.close)
         ports = Ports(
             clock=BootClock(),
@@ -255,7 +278,7 @@ class Node:
             network=self.transport,
             disk=self.disk,
             work=self.pool,
-            history=self.history,
+            history=history,
             blobs=self.blobs,
             zones=load_zone,
             id_key=entropy.randbytes(ulid.KEY_BYTES),
@@ -263,11 +286,6 @@ class Node:
         self.peer = Peer(self.settings, ports, bootstrap=self._bootstrap)
         self.peer.replica.on_frame_rejected = self.transport.log_rejected_frame
         recovery = self.peer.open(contents)
-        if self.config.is_lone and (others := ", ".join(sorted(set(self.peer.raft.voters) - {self.me.id}))):
-            raise ForeignDataDirError(
-                f"the data directory belongs to a cluster with other voters ({others}), which a lone peer cannot "
-                "reach; start this peer with the file of that cluster"
-            )
         self.startup = StartupReporter(recovery.kind, self.peer)
         return recovery
 
@@ -275,10 +293,8 @@ class Node:
         self.driver = EventLoopDriver(self._loop, self.peer, self._on_step_error)
         self._services.callback(self.driver.stop)
         self.peer.on_waiting = self.driver.wake
-        self.history.on_awaited_write = self.driver.wake
         self._damaged_files = DamagedFiles(self.me.data, self.disk)
         self._damaged_files.refresh()
-        self.history.on_repaired = self._on_history_repaired
         self.peer.proctor.on_lease_changed = self.pool.supervisor.set_lease
         self.peer.attempts.on_effects_rejected = self._on_effects_rejected
         self.peer.blobs.on_damaged = self._log_damaged_blob
@@ -290,9 +306,9 @@ class Node:
         task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
         self._services.callback(task_logs.close)
         task_logs.open(partial(is_obsolete, self.peer))
-        file_eraser = FileEraser(
-            self.peer, self.history, task_logs, self.blobs.files, self._damaged_files, self.me.data
-        )
+        history = self.peer.ports.history
+        database = history if isinstance(history, SqliteHistory) else None
+        file_eraser = FileEraser(self.peer, database, task_logs, self.blobs.files, self._damaged_files, self.me.data)
         self._services.callback(file_eraser.close)
         self.peer.eraser.erase_other_files = file_eraser.start
         self._telemetry = TelemetryExchange(self.peer, task_logs, self.pool.find_progress)
@@ -306,75 +322,12 @@ class Node:
         self.pool.supervisor.find_next_schedule_s = self._find_next_schedule_s
         self._advertise_handlers()
         self._update_slots()
-        self.metrics.register(UsageMetrics(self.peer, self.history, self.pool.supervisor, self._tls))
+        self.metrics.register(ProcessMetrics(self.pool.supervisor))
         self.metrics.register(WorkflowCacheMetrics(self.pool.workflows))
 
-    async def _serve(self, recovery: StartupRecovery, worker_deadline: float) -> None:
-        # The server's statistics and timeline need the events that the peer replays from its first step onward.
-        self.http = self._create_http_server()
-        self._services.push_async_callback(self.http.stop, min(CLOSE_HTTP_S, self.config.timeouts.shutdown_s / 10))
-        await self._wait_for_durable_incarnation()
-        await self.transport.start()
-        self.peer.on_retired = self._on_retired
-        if self.peer.replica.retirement:
-            self._on_retired()
-        if self.config.tls is not None or self.config.tokens is not None:
-            self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
-        await self.pool.supervisor.wait_for_first_start(worker_deadline - self._loop.time())
-        await self._listen()
-        self.http.start()
+    def _start_housekeeping(self) -> None:
         self._housekeeper.start()
         self.pool.activity_listener = self._housekeeper.end_idle_period
-        for warning in self.config.warnings:
-            log.warning("config_warning", problem=str(warning))
-        found = {"state": recovery.kind, "snapshot_index": recovery.snapshot_index, "last_index": recovery.last_index}
-        repairs = {"repairs": recovery.warning} if recovery.warning else {}
-        addresses = {"raft": self.me.raft, "http": self.me.http and self.settings.http, "socket": self.me.socket_path}
-        listening = {name: str(address) for name, address in addresses.items() if address}
-        log.info("started", peer=self.me.id, **listening, **found, **repairs)
-
-    async def _listen(self) -> None:
-        if self.me.http is not None:
-            address = self.me.bind_address(self.me.http)
-            await self.http.listen(address.host, address.port, self._tls.http_server if self._tls else None)
-        if (path := self.me.socket_path) is not None:
-            self._listen_on_socket(path)
-
-    def _listen_on_socket(self, path: Path) -> None:
-        self.http.listen_on_socket(path, is_locked=path.parent == self.me.data)
-        link = self.me.data / SOCKET_NAME
-        if os.path.realpath(link) != os.path.realpath(path):
-            # The link lets clients find the socket from the data directory. Some file systems have no links.
-            with suppress(OSError):
-                link.unlink(missing_ok=True)
-                link.symlink_to(path.absolute())
-
-    def _create_http_server(self) -> HttpServer:
-        tls = None if self._tls is None else self._tls.http_client
-        shards = shard_settings(self.config, self.me.id, tls, bootstrap=self._bootstrap)
-        # Listings must not queue in the default executor, which the transport needs to resolve host names.
-        threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
-        self._services.callback(threads.shutdown, wait=False, cancel_futures=True)
-        return create_server(
-            self.peer,
-            http_settings(self.config, self.settings, self._declarations, shards),
-            lambda *query: self._loop.run_in_executor(threads, self.history.list_ended, *query),
-            wake=self.driver.wake,
-            registry=self.metrics,
-            identify_certificate=lambda presented: None if self._tls is None else self._tls.identify(presented),
-            extra_checks=self._readiness_checks,
-            telemetry=self._telemetry,
-            count_ended=lambda query: self._loop.run_in_executor(threads, self.history.count_ended, query),
-            failures=lambda query: self._loop.run_in_executor(threads, self.history.summarize_failures, query),
-            host_status=self._host_status,
-            reload=None if self._reloader is None else self._reloader.request,
-        )
-
-    def _host_status(self) -> HostStatus:
-        restarts = self.pool.supervisor.restarts
-        expires_at = min(self._tls.expiry_times().values()) if self._tls is not None else None
-        lost_workers = sum(restarts.values()) - restarts["recycled"]
-        return HostStatus(lost_workers, expires_at, self._damaged_files.names, self.pool.supervisor.isolation_problem)
 
     def _readiness_checks(self) -> Mapping[str, ReadinessCheck]:
         """Return the readiness checks that the consensus layer cannot perform, such as disk space and loop lag."""
@@ -422,9 +375,11 @@ class Node:
         self.peer.on_flushed(ticket)
         self._durable.set()
         if self._housekeeper.is_idle:  # The new entries may create a join token or revoke a credential.
-            self._housekeeper.end_idle_period()
-            self.http.sweeper.end_idle_period()
+            self._end_idle_period()
         self.driver.wake()
+
+    def _end_idle_period(self) -> None:
+        self._housekeeper.end_idle_period()
 
     def hello(self) -> Hello:
         return self.peer.hello()
@@ -494,12 +449,6 @@ class Node:
             self.peer.set_slots(slots)
             self.driver.wake()
 
-    def _on_history_repaired(self) -> None:
-        self._damaged_files.refresh()
-        self.peer.replica.backfill.refresh()
-        self.peer.replica.ticker.request_tick()
-        self.driver.wake()
-
     def _log_damaged_blob(self, blob: str) -> None:
         hint = "this peer's copy of a large value is corrupt, missing or unreadable; check its disk"
         log.warning("blob_damaged", blob=blob, hint=hint)
@@ -520,12 +469,6 @@ class Node:
         if self._damaged_files.names or self.peer.island.offline_log.damaged:
             self._damaged_files.refresh()
         self.startup.poll(self._check_workers())
-        if self.startup.is_done and self._installation.is_changed:
-            self._installation.release_diverged(self.peer)
-            self.driver.wake()
-        age = self.peer.replica.cluster_time.age()
-        if self._tls is not None:  # A joining peer has no certificate yet.
-            self._tls.allow_join_requests(self.peer.machine.accepts_joins(age))
         if (installed := self.peer.raft.counters.snapshots_installed) > self._snapshots_installed:
             self._snapshots_installed = installed
             self.on_state_replaced()
@@ -538,29 +481,7 @@ class Node:
             self._inbox_cleared_at = now
             running = [task.id for task in self.peer.machine.running_on(self.me.id)]
             self.blobs.run(partial(self.blobs.files.clear_inbox, blobs.ABANDONED_S, running), lambda _result: None)
-        if now - self._pruned_at >= MAINTENANCE_INTERVAL_S and not self.peer.replica.divergence.quarantined:
-            self._pruned_at = now
-            self.history.shrink(self.peer.machine.deletion_floor())
-        if now - self._files_checked_at >= MAINTENANCE_INTERVAL_S and not self._failure.done():
-            self._files_checked_at = now
-            self._check_files()
-
-    def _check_files(self) -> None:
-        """Stop if the history or its directory is gone, and replace a deleted socket. Each write checks the log."""
-        try:
-            for file, opened in self._history_files.items():
-                require_in_place(file, opened)
-        except OSError as error:
-            self._on_disk_error(error)
-            return
-        if (path := self.me.socket_path) is not None and not os.path.lexists(path):
-            try:
-                self._listen_on_socket(path)
-            except OSError as error:
-                self._log_once("socket_lost", "the socket was deleted, and the peer keeps trying", error=str(error))
-            else:
-                self._logged_faults.discard("socket_lost")
-                log.warning("socket_recreated", socket=str(path), hint="another program has deleted the socket")
+        self._check_environment(now)
 
     def _log_faults(self) -> None:
         if reason := self.peer.replica.undecodable:
@@ -588,15 +509,6 @@ class Node:
         if fault not in self._logged_faults:
             self._logged_faults.add(fault)
             log.error(fault, **fields, hint=f"{hint}; see `quorate docs operations/{guide}`")
-
-    def _on_retired(self) -> None:
-        if reason := self.peer.replica.superseded:
-            hint = "this peer no longer serves requests; see `quorate docs operations/recovery`"
-            log.error("cluster_superseded", reason=reason, outbox_waiting=self.peer.outbox.waiting, hint=hint)
-        elif reason := self.peer.clones.verdict:
-            self._log_once("peer_cloned", "it serves no requests", reason=reason)
-        self._log_faults()
-        self.http.end_waiting_requests()
 
     # --- Failure and shutdown ---
 
@@ -655,6 +567,157 @@ class Node:
         self.peer.stop(self.peer.now() + timeout_s, lambda _outcome, _index: closed.set())
         self.driver.wake()
         await wait_until(closed, closed.is_set, timeout_s)
+
+
+class Node(BaseNode):
+    """A permanent peer, which also has a history, a Raft port and an HTTP server."""
+
+    transport: Transport
+
+    def _open_history(self) -> SqliteHistory:
+        data = self.me.data
+        self.history = SqliteHistory(
+            data, self._loop, self._on_disk_error, has_other_copies=len(self.settings.voters) > 1
+        )
+        self._storage.callback(self.history.close)
+        self._history_files = identify_files(data / HISTORY_FILE)
+        self._pruned_at = self._files_checked_at = self._loop.time()
+        return self.history
+
+    def _open_transport(self) -> Transport:
+        return Transport(transport_settings(self.config, self.me.id, self._tls), self)
+
+    def _open_peer(self, contents: DataDirContents | None) -> StartupRecovery:
+        recovery = super()._open_peer(contents)
+        if self.config.is_lone and (others := ", ".join(sorted(set(self.peer.raft.voters) - {self.me.id}))):
+            raise ForeignDataDirError(
+                f"the data directory belongs to a cluster with other voters ({others}), which a lone peer cannot "
+                "reach; start this peer with the file of that cluster"
+            )
+        return recovery
+
+    def _connect_components(self) -> None:
+        super()._connect_components()
+        self.history.on_awaited_write = self.driver.wake
+        self.history.on_repaired = self._on_history_repaired
+        self.metrics.register(UsageMetrics(self.peer, self.history, self._tls))
+
+    async def _serve(self, recovery: StartupRecovery, worker_deadline: float) -> None:
+        # The server's statistics and timeline need the events that the peer replays from its first step onward.
+        self.http = self._create_http_server()
+        self._services.push_async_callback(self.http.stop, min(CLOSE_HTTP_S, self.config.timeouts.shutdown_s / 10))
+        await self._wait_for_durable_incarnation()
+        await self.transport.start()
+        self.peer.on_retired = self._on_retired
+        if self.peer.replica.retirement:
+            self._on_retired()
+        if self.config.tls is not None or self.config.tokens is not None:
+            self.http.revocation_sync.start(is_new_peer=recovery.kind in ("fresh", "learner"))
+        await self.pool.supervisor.wait_for_first_start(worker_deadline - self._loop.time())
+        await self._listen()
+        self.http.start()
+        self._start_housekeeping()
+        for warning in self.config.warnings:
+            log.warning("config_warning", problem=str(warning))
+        found = {"state": recovery.kind, "snapshot_index": recovery.snapshot_index, "last_index": recovery.last_index}
+        repairs = {"repairs": recovery.warning} if recovery.warning else {}
+        addresses = {"raft": self.me.raft, "http": self.me.http and self.settings.http, "socket": self.me.socket_path}
+        listening = {name: str(address) for name, address in addresses.items() if address}
+        log.info("started", peer=self.me.id, **listening, **found, **repairs)
+
+    async def _listen(self) -> None:
+        if self.me.http is not None:
+            address = self.me.bind_address(self.me.http)
+            await self.http.listen(address.host, address.port, self._tls.http_server if self._tls else None)
+        if (path := self.me.socket_path) is not None:
+            self._listen_on_socket(path)
+
+    def _listen_on_socket(self, path: Path) -> None:
+        self.http.listen_on_socket(path, is_locked=path.parent == self.me.data)
+        link = self.me.data / SOCKET_NAME
+        if os.path.realpath(link) != os.path.realpath(path):
+            # The link lets clients find the socket from the data directory. Some file systems have no links.
+            with suppress(OSError):
+                link.unlink(missing_ok=True)
+                link.symlink_to(path.absolute())
+
+    def _create_http_server(self) -> HttpServer:
+        tls = None if self._tls is None else self._tls.http_client
+        shards = shard_settings(self.config, self.me.id, tls, bootstrap=self._bootstrap)
+        # Listings must not queue in the default executor, which the transport needs to resolve host names.
+        threads = ThreadPoolExecutor(LIST_READERS, "quorate-history-list")
+        self._services.callback(threads.shutdown, wait=False, cancel_futures=True)
+        return create_server(
+            self.peer,
+            http_settings(self.config, self.settings, self._declarations, shards),
+            lambda *query: self._loop.run_in_executor(threads, self.history.list_ended, *query),
+            wake=self.driver.wake,
+            registry=self.metrics,
+            identify_certificate=lambda presented: None if self._tls is None else self._tls.identify(presented),
+            extra_checks=self._readiness_checks,
+            telemetry=self._telemetry,
+            count_ended=lambda query: self._loop.run_in_executor(threads, self.history.count_ended, query),
+            failures=lambda query: self._loop.run_in_executor(threads, self.history.summarize_failures, query),
+            host_status=self._host_status,
+            reload=None if self._reloader is None else self._reloader.request,
+            worker_links=self.transport.worker_links,
+        )
+
+    def _host_status(self) -> HostStatus:
+        restarts = self.pool.supervisor.restarts
+        expires_at = min(self._tls.expiry_times().values()) if self._tls is not None else None
+        lost_workers = sum(restarts.values()) - restarts["recycled"]
+        return HostStatus(lost_workers, expires_at, self._damaged_files.names, self.pool.supervisor.isolation_problem)
+
+    def _end_idle_period(self) -> None:
+        super()._end_idle_period()
+        self.http.sweeper.end_idle_period()
+
+    def _on_history_repaired(self) -> None:
+        self._damaged_files.refresh()
+        self.peer.replica.backfill.refresh()
+        self.peer.replica.ticker.request_tick()
+        self.driver.wake()
+
+    def _on_retired(self) -> None:
+        if reason := self.peer.replica.superseded:
+            hint = "this peer no longer serves requests; see `quorate docs operations/recovery`"
+            log.error("cluster_superseded", reason=reason, outbox_waiting=self.peer.outbox.waiting, hint=hint)
+        elif reason := self.peer.clones.verdict:
+            self._log_once("peer_cloned", "it serves no requests", reason=reason)
+        self._log_faults()
+        self.http.end_waiting_requests()
+
+    def _check_environment(self, now: float) -> None:
+        if self.startup.is_done and self._installation.is_changed:
+            self._installation.release_diverged(self.peer)
+            self.driver.wake()
+        age = self.peer.replica.cluster_time.age()
+        if self._tls is not None:  # A joining peer has no certificate yet.
+            self._tls.allow_join_requests(self.peer.machine.accepts_joins(age))
+        if now - self._pruned_at >= MAINTENANCE_INTERVAL_S and not self.peer.replica.divergence.quarantined:
+            self._pruned_at = now
+            self.history.shrink(self.peer.machine.deletion_floor())
+        if now - self._files_checked_at >= MAINTENANCE_INTERVAL_S and not self._failure.done():
+            self._files_checked_at = now
+            self._check_files()
+
+    def _check_files(self) -> None:
+        """Stop if the history or its directory is gone, and replace a deleted socket. Each write checks the log."""
+        try:
+            for file, opened in self._history_files.items():
+                require_in_place(file, opened)
+        except OSError as error:
+            self._on_disk_error(error)
+            return
+        if (path := self.me.socket_path) is not None and not os.path.lexists(path):
+            try:
+                self._listen_on_socket(path)
+            except OSError as error:
+                self._log_once("socket_lost", "the socket was deleted, and the peer keeps trying", error=str(error))
+            else:
+                self._logged_faults.discard("socket_lost")
+                log.warning("socket_recreated", socket=str(path), hint="another program has deleted the socket")
 
 
 def _load_tls(config: ClusterConfig, peer_id: str) -> "ReloadableTls | None":

@@ -101,7 +101,7 @@ def peer_descriptor(
     resources |= {name: parse_amount(name, amount) for name, amount in peer.resources.items()}
     async_slots = min(config.workers_of(peer.id).max_async, MAX_SLOTS - threads) if manifest.has_async else 0
     return PeerDescriptor(
-        http=config.url_of(peer),
+        http=settings.http,
         slots=threads + async_slots,
         handlers=manifest.names(),
         region=peer.region,

@@ -38,7 +38,7 @@ class StartupReporter:
         now = self._peer.now()
         if status.ready and workers.ok:
             self._startup_s = now - self._started_at
-            log.info("serving", state=self._state, duration_s=round(self._startup_s, 1))
+            log.info("serving", peer=status.peer, state=self._state, duration_s=round(self._startup_s, 1))
             return
         phase = self._phase(now)
         if phase == self._logged_phase and now < self._next_log_at:

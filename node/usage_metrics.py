@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 class UsageMetrics(Collector):
     peer: Peer
     history: SqliteHistory
-    workers: WorkerSupervisor
     tls: "ReloadableTls | None"
 
     def collect(self) -> Iterator[Metric]:
@@ -50,18 +49,6 @@ class UsageMetrics(Collector):
             "Copies of large values that this peer found to be corrupt, missing or unreadable",
             value=self.peer.blobs.corrupt_copies,
         )
-        description = "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled"
-        yield build_counter("quorate_worker_restarts", description, "reason", self.workers.restarts)
-        yield GaugeMetricFamily(
-            "quorate_workers_draining",
-            "Shared workers that are replaced after their attempts because a handler was interrupted or is stuck",
-            value=self.workers.draining,
-        )
-        yield CounterMetricFamily(
-            "quorate_log_lines_dropped",
-            "Lines of this peer and its workers that were dropped because the log collector had stalled or gone away",
-            value=count_dropped_lines() + embedded_log_queue.dropped_lines,
-        )
         expiry = {name: at.timestamp() for name, at in self.tls.expiry_times().items()} if self.tls else {}
         description = "Unix time at which the `peer` certificate in use or its `ca` expires; absent without TLS"
         yield build_gauge("quorate_certificate_expiry_timestamp_seconds", description, ["certificate"], expiry)
@@ -83,9 +70,7 @@ class UsageMetrics(Collector):
         yield build_gauge("quorate_state_bytes", description, ["kind"], {kind: usage[kind][0] for kind in usage})
         description = "The limit for each kind of `quorate_state_bytes`"
         yield build_gauge("quorate_state_limit_bytes", description, ["kind"], {kind: usage[kind][1] for kind in usage})
-        resident_bytes = process_memory_bytes(os.getpid())
         for name, description, size in (
-            ("resident_memory", "Resident memory of the peer process, without its workers", resident_bytes),
             ("event_buffer", "Large payloads in the buffer of recent events", peer.replica.reactor.buffered_bytes),
             ("history_backlog", "Finished tasks that are not yet written to disk", self.history.backlog_bytes()),
             ("history_disk", "Size of the history database and its write-ahead log", self.history.disk_bytes()),
@@ -94,6 +79,27 @@ class UsageMetrics(Collector):
             ("disk_reserved", "Free space below which this peer rejects tasks", peer.settings.free_space_floor_bytes),
         ):
             yield GaugeMetricFamily(f"quorate_{name}_bytes", description, value=size)
+
+
+@dataclass(eq=False)
+class ProcessMetrics(Collector):
+    workers: WorkerSupervisor
+
+    def collect(self) -> Iterator[Metric]:
+        description = "Worker processes that this peer replaced, by reason: crashed, killed, start_failed or recycled"
+        yield build_counter("quorate_worker_restarts", description, "reason", self.workers.restarts)
+        yield GaugeMetricFamily(
+            "quorate_workers_draining",
+            "Shared workers that are replaced after their attempts because a handler was interrupted or is stuck",
+            value=self.workers.draining,
+        )
+        yield CounterMetricFamily(
+            "quorate_log_lines_dropped",
+            "Lines of this peer and its workers that were dropped because the log collector had stalled or gone away",
+            value=count_dropped_lines() + embedded_log_queue.dropped_lines,
+        )
+        description = "Resident memory of the peer process, without its workers"
+        yield GaugeMetricFamily("quorate_resident_memory_bytes", description, value=process_memory_bytes(os.getpid()))
 
 
 @dataclass(eq=False)

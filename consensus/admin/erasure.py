@@ -16,6 +16,7 @@ from math import inf
 
 from quorate.consensus.fsm.resources.blobs import ERASURE_UPLOAD_MS
 from quorate.consensus.protocol.commands import Outcome, ReportErasure
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.replica.replica import Replica
 from quorate.conversion.blobs import BlobId
 
@@ -85,7 +86,10 @@ class Eraser:
     def _await_turn(self) -> bool:
         machine = self._replica.machine
         me = self._replica.settings.me
-        earlier = [peer for peer in self._raft.connected_peers() if peer < me and peer in machine.sessions]
+        if is_temporary(me):
+            return True  # It has no history to rewrite.
+        connected = filterfalse(is_temporary, self._raft.connected_peers())
+        earlier = [peer for peer in connected if peer < me and peer in machine.sessions]
         unfinished = [peer for peer in earlier if peer not in machine.erased_disks]
         now = self._replica.now()
         self._queued_at = min(self._queued_at, now)

@@ -17,7 +17,7 @@ import msgspec
 from quorate.consensus.admin.upgrade import UpgradeManager
 from quorate.consensus.execution.drain import is_drained
 from quorate.consensus.protocol.commands import Done, Refused, Resume, Unknown
-from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
+from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, is_temporary
 from quorate.consensus.protocol.messages import ConfChangeReply, ConfChangeRequest
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import RevocationChange
@@ -111,10 +111,10 @@ class VoterReplacer:
         return self._upgrades.is_compatible(peer) and not is_drained(self._replica.machine, peer)
 
     def _live_members(self, role: str) -> list[PeerId]:
-        """Return the connected members that have this role and an open session."""
+        """Return the connected permanent members that have this role and an open session."""
         connected = self._replica.raft.connected_peers()
         sessions = self._replica.machine.sessions
-        members = self._replica.raft.config.members
+        members = self._replica.raft.config.permanent
         return [peer for peer in connected if peer in sessions and peer in members and members[peer].role == role]
 
 
@@ -224,7 +224,8 @@ class MembershipManager:
         if isinstance(response, ConfChangeRejection):
             self._replica.send(sender, ConfChangeReply(message.number, 0, response))
         elif response is not None:
-            revokes = isinstance(message.change, RevocationChange) or message.change.role is None
+            change = message.change
+            revokes = isinstance(change, RevocationChange) or (change.role is None and not is_temporary(change.peer))
             wait_until = self._replica.now() + REVOCATION_WAIT_S if revokes else None
             self._awaiting_commit[sender, message.number] = _ProposedChange(response, wait_until)
             self._replica.ticker.request_tick()
@@ -240,7 +241,7 @@ class MembershipManager:
                 continue
             pending: tuple[PeerId, ...] = ()
             if wait_until is not None:
-                others = [peer for peer in raft.config.members if peer != raft.me]
+                others = [peer for peer in raft.config.permanent if peer != raft.me]
                 pending = tuple([peer for peer in others if raft.match_index(peer) < index])
                 can_wait = raft.is_voter(raft.me) and self._replica.now() < wait_until
                 if can_wait and any(map(raft.is_reachable, pending)):

@@ -56,7 +56,7 @@ def force_new_cluster(disk: Disk, identity: DiskIdentity, nonce: str, wall_ms: i
     """
     log = _open_log(disk, identity)
     me = identity.peer
-    known = log.config.members
+    known = log.config.permanent
     members = _single_voter_members(me, identity.disk, known, known)
     lineage = identity.lineage.descendant(wall_ms, me, identity.disk)
     # The next start needs the record of a quarantine, to discard the digests and the history of the wrong state.
@@ -92,7 +92,7 @@ def restore_from_backup(
         nonce: 128 random bits in hex, for the new bootstrap ID.
         wall_ms: The current Unix time.
     """
-    known = {peer: RaftMember(member.disk) for peer, member in header.config.members.items()}
+    known = {peer: RaftMember(member.disk) for peer, member in header.config.permanent.items()}
     members = _single_voter_members(identity.peer, identity.disk, listed, known)
     lineage = identity.lineage.descendant(wall_ms, identity.peer, "")
     name = snapshot_name(header.index)

@@ -21,7 +21,7 @@ from math import inf
 from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Refused
 from quorate.consensus.protocol.lineage import ClusterRecovery, Lineage
-from quorate.consensus.protocol.members import RaftMember, directory_of
+from quorate.consensus.protocol.members import RaftMember, directory_of, is_temporary
 from quorate.consensus.protocol.messages import ClusterSuperseded, Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
@@ -69,8 +69,8 @@ class SupersessionDetector:
             self._raft.record_supersession(recovery, self._stop_serving)
 
     def _member(self, peer: PeerId) -> RaftMember | None:
-        """Return a member, unless it has only been invited and may still hold the data of some other cluster."""
-        member = self._raft.config.members.get(peer)
+        """Return a permanent member, unless it has only been invited and may still hold the data of another cluster."""
+        member = self._raft.config.permanent.get(peer)
         return None if member is None or (member.role == "learner" and not member.disk) else member
 
     def _is_credible(self, recovery: ClusterRecovery) -> bool:
@@ -93,7 +93,8 @@ class SupersessionDetector:
             f"cluster, and restart {me} with an empty data directory to let it join"
         )
         self._replica.retire(Refused("cluster_superseded", reason))
-        self._notify_at = -inf
+        if not is_temporary(me):
+            self._notify_at = -inf
         self._replica.ticker.request_tick()
         self._stop_work()
 

@@ -65,6 +65,13 @@ class UpgradeManager(WaitList):
         return structs.replace(hello, levels=self._replica.settings.levels, level=self._level())
 
     def check_hello(self, hello: Hello) -> str | None:
+        """Like `find_incompatibility`, but record the feature levels of a compatible peer."""
+        reason = self.find_incompatibility(hello)
+        if reason is None:
+            self.peer_levels[hello.peer] = hello.levels
+        return reason
+
+    def find_incompatibility(self, hello: Hello) -> str | None:
         """Return the reason to reject a connection if either side is too old or too new for the cluster."""
         settings = self._replica.settings
         if skips_release(hello.build, settings.build):
@@ -73,10 +80,7 @@ class UpgradeManager(WaitList):
                 "release apart; upgrade one minor release at a time, or stop all peers and upgrade them together"
             )
         level = max(hello.level, self._level())
-        reason = _incompatibility(hello.peer, hello.levels, level) or self._own_incompatibility(level)
-        if reason is None:
-            self.peer_levels[hello.peer] = hello.levels
-        return reason
+        return _incompatibility(hello.peer, hello.levels, level) or self._own_incompatibility(level)
 
     def _level(self) -> int:
         """Return the cluster's feature level, or 0 if no log entry has been applied yet."""

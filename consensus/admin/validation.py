@@ -16,12 +16,13 @@ Invariants:
 from collections.abc import Callable
 from typing import Any, get_args
 
+from quorate.consensus.admin import temporary_peers
 from quorate.consensus.fsm.codec import DecodedEntry, decode_command, decode_entry
 from quorate.consensus.protocol import codec, messages
 from quorate.consensus.protocol.bounds import counter_ceiling, term_ceiling, time_ceiling_ms
 from quorate.consensus.protocol.codec import DECODE_ERRORS, MalformedMessageError, UndecodableError
 from quorate.consensus.protocol.commands import Command, IdempotentCommand, Op, OpenSession, RaiseLevel
-from quorate.consensus.protocol.members import generation_of
+from quorate.consensus.protocol.members import generation_of, is_temporary
 from quorate.consensus.protocol.messages import (
     AppendEntries,
     BootstrapStatus,
@@ -110,10 +111,13 @@ class MessageValidator:
             messages.Forward: self._check_forward,
             messages.StatusReportReply: self._check_status_reply,
             messages.HistoryReply: self._check_history,
+            messages.LookupReply: self._check_lookup,
         }
 
     def check(self, sender: PeerId, message: messages.Message | messages.Hello) -> None:
         """Raise `MalformedMessageError` if no correct peer could have sent the message."""
+        if is_temporary(sender):
+            temporary_peers.check_message(sender, message)
         if (check := self._checks.get(type(message))) is not None:
             try:
                 check(sender, message)
@@ -172,6 +176,8 @@ class MessageValidator:
             commands = [decode_command(op.command) for op in ops]
         except UndecodableError as error:
             raise UndecodableError(f"ops: {error}") from None
+        if is_temporary(sender):
+            temporary_peers.check_commands(sender, commands)
         self._check_ops("ops", ops, commands)
 
     def _check_ops(self, field: str, ops: list[Op], commands: list[Command]) -> None:
@@ -198,6 +204,13 @@ class MessageValidator:
                 )
 
     # --- task history and islands
+
+    def _check_lookup(self, _sender: PeerId, message: messages.LookupReply) -> None:
+        try:
+            for data in filter(None, message.rows):
+                decode_row(data)
+        except codec.DECODE_ERRORS as error:
+            raise MalformedMessageError(f"rows: a row is invalid: {error}") from None
 
     def _check_history(self, _sender: PeerId, message: messages.HistoryReply) -> None:
         if message.upto_end > self._replica.machine.end_seq and not self._replica.history_complete:

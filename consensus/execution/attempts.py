@@ -49,6 +49,7 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.consensus.protocol.handler_rpc import PUSHED_PAGE_BYTES
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import ENTRY_WORK
 from quorate.consensus.replica.lookup import HISTORY_INCOMPLETE, READ_FAILED, SubmissionLookup, look_up_current
@@ -79,9 +80,14 @@ from quorate.scheduling.policy.retry import FAILURE_HANDLER_RETRY
 
 
 def on_partition(task: Task) -> OnPartition:
-    """Return what an attempt does when its peer loses the quorum. The default is `stop`."""
+    """Return what an attempt does when its peer loses the quorum. The default is `stop`.
+
+    It always stops on a temporary peer, which would lose its result together with its directory.
+    """
     options = task.options
-    return "stop" if options is None or options.partition is None else options.partition.on_partition
+    if options is None or options.partition is None or is_temporary(task.peer):
+        return "stop"
+    return options.partition.on_partition
 
 
 def can_run_offline(task: NewTask) -> bool:

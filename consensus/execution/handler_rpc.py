@@ -9,6 +9,7 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
@@ -63,7 +64,9 @@ class HandlerRpcService:
         elif isinstance(request, FindTask) and request.target in replica.machine.tasks:
             reply(self._find_task(request))  # The state machine rejects the signal if the task has ended since.
         elif isinstance(request, FindTask):
-            replica.read(deadline, lambda index: reply(_NO_QUORUM if index is None else self._find_task(request)))
+            find = partial(self._find_task, request)
+            search = partial(replica.lookups.search, find, deadline, reply, partial(reply, HISTORY_INCOMPLETE))
+            replica.read(deadline, lambda index: reply(_NO_QUORUM) if index is None else search())
         elif isinstance(request, AwaitGrant):
             self._await_grant(request.request, reply)
         elif isinstance(request, FetchBlob):

@@ -82,14 +82,31 @@ class JournalService:
         return self._add_drain(self._replica.machine.workflows.read(task, start))
 
     def append(self, request: AppendJournal, respond: Respond) -> None:
-        if request.tasks is None:
+        related = [*_list_repeated(request), *request.ignored]
+        if request.tasks is None and not related:
             self._append_looked_up(request, respond, SubmissionLookup((), {}, (), ""))
             return
-        tasks = self._annotator.annotate(request.tasks.tasks)
+        tasks = () if request.tasks is None else self._annotator.annotate(request.tasks.tasks)
         deadline = self._replica.now() + RPC_TIMEOUT_S
-        recalled = self._recall_results(request.task, tasks)
+        self._replica.lookups.search(
+            partial(self._recall_results, request.task, tasks),
+            deadline,
+            partial(self._look_up, request, respond, tasks, related, deadline),
+            partial(self._append_looked_up, request, respond, HISTORY_INCOMPLETE),
+        )
+
+    def _look_up(
+        self,
+        request: AppendJournal,
+        respond: Respond,
+        tasks: Sequence[NewTask],
+        related: Sequence[TaskId],
+        deadline: float,
+        recalled: dict[TaskId, FinishedDependency],
+    ) -> None:
         if not recalled:
-            look_up_current(self._replica, tasks, deadline, partial(self._append_looked_up, request, respond))
+            then = partial(self._append_looked_up, request, respond)
+            look_up_current(self._replica, tasks, deadline, then, related=related)
             return
         omitted = {task.id: [each for each in task.after if each in recalled] for task in tasks}
 
@@ -100,7 +117,7 @@ class JournalService:
             self._append_looked_up(request, respond, lookup)
 
         rest = [replace(task, after=tuple([each for each in task.after if each not in recalled])) for task in tasks]
-        look_up_current(self._replica, rest, deadline, add_recalled)
+        look_up_current(self._replica, rest, deadline, add_recalled, related=related)
 
     def _recall_results(self, workflow: TaskId, tasks: Sequence[NewTask]) -> dict[TaskId, FinishedDependency]:
         """Return the successful children that new tasks depend on, and that only the journal still remembers."""
@@ -120,8 +137,7 @@ class JournalService:
 
     def _append_looked_up(self, request: AppendJournal, respond: Respond, lookup: SubmissionLookup | Refused) -> None:
         replica = self._replica
-        repeated = [event.call for event in request.records if isinstance(event, Called) and event.round]
-        if lookup is HISTORY_INCOMPLETE or ((repeated or request.ignored) and not replica.history_complete):
+        if lookup is HISTORY_INCOMPLETE:
             respond(Refused("overloaded", HISTORY_INCOMPLETE.detail))
             return
         if isinstance(lookup, Refused):
@@ -144,12 +160,13 @@ class JournalService:
             else:
                 respond(_as_delay_if_temporary(problem))
 
-        ended = [old for old in map(replica.find, repeated) if old is not None]
+        repeated = set(_list_repeated(request)) if lookup.related else ()
+        ended = [old for old in lookup.related if old.id in repeated]
         archived = [old for old in ended if old.state is not State.SUCCEEDED and replica.machine.needs_restore(old)]
         if archived:
             restore_archives(replica, archived, replica.now() + RPC_TIMEOUT_S, on_restored)
             return
-        ended += [old for old in map(replica.find, request.ignored) if old is not None and has_failed_for_caller(old)]
+        ended += [old for old in lookup.related if old.id not in repeated and has_failed_for_caller(old)]
         # The results of lookups are always replaced, because a worker could forge them.
         has_lookups = lookup.new_tasks or lookup.duplicates or request.ignored
         stage = StageTasks(lookup.new_tasks, replica.machine.index, lookup.found) if has_lookups else None
@@ -162,6 +179,11 @@ class JournalService:
         if lookup.new_tasks:
             has_child = any(isinstance(event, Called) and event.kind == "task" for event in request.records)
             self._attempts.claim_with_submission(lookup.new_tasks, is_awaited=has_child)
+
+
+def _list_repeated(request: AppendJournal) -> list[TaskId]:
+    """Return the calls that a retried workflow makes again."""
+    return [event.call for event in request.records if isinstance(event, Called) and event.round]
 
 
 def _as_delay_if_temporary(rejection: Refused) -> Refused:

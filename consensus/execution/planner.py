@@ -497,6 +497,7 @@ class Planner:
         is_redescribed = any(info is not self._infos.get(peer) for peer, info in infos.items())
         if is_redescribed or len(infos) != len(self._infos) or rollouts != self._rollouts:
             self._infos = infos
+            self._last_chosen = {peer: choice for peer, choice in self._last_chosen.items() if peer in infos}
             self._rollouts = rollouts
             self._seen.clear()
             self._handlers = {peer: frozenset(info.handlers) for peer, info in infos.items()}

@@ -25,6 +25,7 @@ from quorate.consensus.protocol.commands import (
     Refused,
     UpdateSession,
 )
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.replica.keepalives import KeepaliveResult
 from quorate.consensus.replica.proposer import Reply
 from quorate.consensus.replica.replica import Replica
@@ -148,7 +149,7 @@ class Proctor:
         replica = self._replica
         id_key = b"" if replica.machine.id_key else replica.ports.id_key
         ttl_ms = int(self._settings.session_ttl_s * 1000)
-        shard = self._settings.shard_identity(replica.raft.lineage.root)
+        shard = None if is_temporary(self._settings.me) else self._settings.shard_identity(replica.raft.lineage.root)
         if shard is not None and not replica.raft.bootstrapped:  # The Raft group has no ID yet.
             self._on_renewal(now, info, is_renewed=False)
             return

@@ -173,6 +173,7 @@ APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
     commands.OpenSession: leases.open_session,
     commands.UpdateSession: leases.update,
     commands.CloseSession: leases.close,
+    commands.ForgetPeer: leases.forget,
     commands.ReportStop: leases.report_stop,
     commands.SetSchedule: schedules.set_schedule,
     commands.DeleteSchedule: schedules.drop_schedule,

@@ -78,6 +78,7 @@ class StateMachine:
         self.stopping = store.stopping.records
         self.tombstones = store.history.tombstones.records
         self.sessions = store.sessions.records
+        self.proposers = store.proposers.records
         self.failures = store.peer_failures.reports.records
         self.handlers = store.handlers.records
         """Every handler that any peer has ever registered, by name."""
@@ -436,7 +437,7 @@ class StateMachine:
 
     def latest_incarnation(self, peer: str) -> int:
         """Return the highest incarnation (restart counter) among a peer's applied operations, or 0."""
-        proposer = self._store.proposers.records.get(peer)
+        proposer = self.proposers.get(peer)
         return 0 if proposer is None else proposer.incarnation
 
     def begin_snapshot(self) -> IncrementalSnapshot:

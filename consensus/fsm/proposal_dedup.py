@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from quorate.consensus.fsm.records.core import ProposalResults, ProposerRecord
 from quorate.consensus.fsm.store.store import ResultsKey, Store
-from quorate.consensus.protocol.commands import Applied, Command, Op, reject
+from quorate.consensus.protocol.commands import Applied, Command, ForgetPeer, Op, reject
 
 WINDOW = 8192
 """How far a peer's operation numbers may run ahead of its oldest unanswered operation."""
@@ -93,6 +93,11 @@ class ProposalDedup:
             return reject("window", number=op.number, limit=WINDOW)
         outcome = cache.by_number[op.number] = apply_op(self._store, op, command)
         self._entry_results.setdefault(op.peer, []).append((op.number, outcome))
+        if type(command) is ForgetPeer and command.peer not in self._store.sessions.records:
+            # A late duplicate would be applied again, but the attempts to which it could refer have all ended.
+            self._drop_results(command.peer)
+            if self._caches.pop(command.peer, None) is not None:
+                self._store.proposers.drop(command.peer)
         return outcome
 
     def _raise_floor(self, cache: ProposerCache, floor: int) -> None:
@@ -122,12 +127,15 @@ class ProposalDedup:
 
     def _register(self, op: Op) -> ProposerCache:
         """Start an empty result cache for a new or restarted peer, and delete the results of its earlier process."""
-        # The earlier process may have operations in this log entry too. `flush` must not store their results under the
-        # new incarnation, whose operation numbers begin again.
-        self._entry_results.pop(op.peer, None)
-        if (old := self._caches.get(op.peer)) is not None:
-            for _, key in old.batches:
-                self._store.proposal_results.drop(key)
+        self._drop_results(op.peer)
         cache = self._caches[op.peer] = ProposerCache(ProposerRecord(op.peer, op.incarnation, op.floor))
         self._store.proposers.put(cache.record)
         return cache
+
+    def _drop_results(self, peer: str) -> None:
+        # The process may have operations in this log entry too. `flush` must not store their results under a new
+        # incarnation, whose operation numbers begin again.
+        self._entry_results.pop(peer, None)
+        if (old := self._caches.get(peer)) is not None:
+            for _, key in old.batches:
+                self._store.proposal_results.drop(key)

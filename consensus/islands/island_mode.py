@@ -21,6 +21,7 @@ Invariants:
 
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
+from itertools import filterfalse
 from math import inf
 
 import msgspec
@@ -35,7 +36,7 @@ from quorate.consensus.islands.outbox import Outbox
 from quorate.consensus.islands.runner import NO_FENCE, PREFETCH, OfflineJob, OfflineRunner, job_for, success_operations
 from quorate.consensus.protocol.commands import Done, Outcome, Pause, PeerDescriptor, SetError
 from quorate.consensus.protocol.commands.reconciliation import OfflineResult
-from quorate.consensus.protocol.members import majority_of
+from quorate.consensus.protocol.members import is_temporary, majority_of
 from quorate.consensus.protocol.messages import IslandHeartbeat
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
@@ -102,7 +103,9 @@ class Island:
         self.runner = OfflineRunner(replica, self._on_job_done)
         self._pauses: set[tuple[str, str]] = set()
         """The kind and name of each paused scope. The log does not change during island mode."""
-        self._check_at = -inf
+        self._is_enabled = not is_temporary(self._me)
+        """False on a temporary peer, whose offline results would be lost with its directory."""
+        self._check_at = -inf if self._is_enabled else inf
 
     # --- used by the other components of the peer
 
@@ -141,6 +144,8 @@ class Island:
 
     def on_lease_lost(self, held: Mapping[TaskId, int]) -> None:
         """Start recording a network partition. `held` maps this peer's running tasks to their fencing tokens."""
+        if not self._is_enabled:
+            return
         self.offline_log.begin(self._replica.ports.clock.wall_ms() - round(self.without_quorum_s * 1000))
         for task, fence in held.items():
             record = self._replica.machine.tasks.get(task)
@@ -231,7 +236,7 @@ class Island:
             self.members = self._reachable(now)
             self.offline_log.record_members(self.members)
         heartbeat = IslandHeartbeat(self._heard(now))
-        for peer in sorted(self._replica.raft.contacts.peers - {self._me}):
+        for peer in sorted(filterfalse(is_temporary, self._replica.raft.contacts.peers - {self._me})):
             self._replica.send(peer, heartbeat)
         self._check_at = now + HEARTBEAT_S
         if not self.active and without_quorum_s < after_s:

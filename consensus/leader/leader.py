@@ -25,6 +25,7 @@ from quorate.consensus.protocol import codec
 from quorate.consensus.protocol.commands import Limits, SetLimits
 from quorate.consensus.protocol.commands.cluster import RetentionLimits
 from quorate.consensus.protocol.commands.entry import Expiry
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.messages import Forward, ForwardRejected, StatusReport, StatusReportReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.batch import OpBatch, QueuedOp
@@ -414,7 +415,8 @@ class Leader:
         now = self._replica.now()
         if peer in self._replica.raft.voters:
             self._skew.record(peer, message.wall_ms, now)
-        self.transfer_policy.record_health(peer, message.flush_ms, message.loop_lag_ms, now)
+        if not is_temporary(peer):
+            self.transfer_policy.record_health(peer, message.flush_ms, message.loop_lag_ms, now)
         skew_ms = message.wall_ms - own + self.skew_ms
         self._unreachable[peer] = message.unreachable
         self._unreachable = self.known_links()
@@ -446,7 +448,8 @@ class Leader:
         if raft.leader is None or not raft.is_reachable(raft.leader):
             return {raft.me: reports[raft.me]}
         silent = reports.get(raft.leader, ())
-        return {peer: reports.get(peer, ()) for peer in raft.config.members if peer == raft.me or peer not in silent}
+        members = raft.config.permanent
+        return {peer: reports.get(peer, ()) for peer in members if peer == raft.me or peer not in silent}
 
     @property
     def replication_lag(self) -> Mapping[PeerId, int]:

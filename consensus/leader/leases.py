@@ -26,6 +26,7 @@ from math import ceil, inf
 from quorate.consensus.fsm.records.coordination import ClientSession
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.protocol.commands.entry import MAX_EXPIRED_CLIENTS, Expiry, SessionRef, Silence
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.messages import Keepalive, KeepaliveReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.replica import Replica
@@ -171,6 +172,12 @@ class LeaseTracker:
                 self._peers.start(peer, _deadline(session, now))
             else:
                 self._peers.cancel(peer)
+        if peers:  # Temporary peers would otherwise accumulate here.
+            self._last_keepalives = {
+                stream: identity
+                for stream, identity in self._last_keepalives.items()
+                if not is_temporary(stream[0]) or stream[0] in machine.sessions
+            }
         for name in clients:
             client = machine.coordination.sessions.get(name)
             if client is None or client.state != "live":

@@ -29,11 +29,14 @@ WalPosition = Annotated[int, Meta(ge=0)]
 MonotonicTime = Annotated[float, Meta(ge=0, le=1 << 36)]
 """A reading of a monotonic clock in seconds. NaN and infinity are out of range."""
 
-PeerName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\Z")]
+PeerName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}(\.[a-z0-9]{8})?\Z")]
+TemporaryPeerName = Annotated[str, Meta(pattern=r"^[a-z0-9][a-z0-9-]{0,30}\.[a-z0-9]{8}\Z")]
+"""The name of a host and a random suffix. No other peer ID has a dot."""
 Identifier = Annotated[str, Meta(max_length=64, pattern=r"^[ -~]*\Z")]
 """A short ASCII string, such as a disk ID, a bootstrap ID or a reason code. It may be empty."""
 Address = Annotated[str, Meta(max_length=300)]
-Name = Annotated[str, Meta(max_length=512)]
+MAX_NAME_CHARS = 512
+Name = Annotated[str, Meta(max_length=MAX_NAME_CHARS)]
 """The name of a cluster, namespace or handler, a task ID or an idempotency key."""
 Explanation = Annotated[str, Meta(max_length=4_096)]
 Build = Annotated[str, Meta(max_length=128)]

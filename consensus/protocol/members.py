@@ -6,6 +6,7 @@ Invariants:
 - A voter is identified by peer ID and disk ID. A peer with a new disk is a different voter, because it has lost its
   votes.
 - Consecutive configurations differ by at most one voter, so their majorities overlap.
+- A temporary peer is always a nonvoter, and leaves room for a full set of voters.
 """
 
 import functools
@@ -23,6 +24,15 @@ Role = Literal["voter", "learner", "nonvoter"]
 
 MAX_VOTERS = 15
 """The maximum number of voters, and therefore of peers in a cluster file, which all vote after bootstrap."""
+MAX_TEMPORARY = 48
+
+
+def is_temporary(peer: PeerId) -> bool:
+    """Return whether an ID is that of a temporary peer (see `admin/temporary_peers.py`).
+
+    The ID says so itself, because the state machine and old timelines must know it without the configuration.
+    """
+    return "." in peer
 
 
 class RaftMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -47,6 +57,11 @@ class RaftConfig(msgspec.Struct, frozen=True, array_like=True, dict=True, forbid
     def voters(self) -> dict[PeerId, str]:
         """The disk ID of each voter."""
         return {peer: member.disk for peer, member in self.members.items() if member.role == "voter"}
+
+    @functools.cached_property
+    def permanent(self) -> dict[PeerId, RaftMember]:
+        """The members that are not temporary."""
+        return {peer: member for peer, member in self.members.items() if not is_temporary(peer)}
 
     def is_voter(self, peer: PeerId, disk: str | None) -> bool:
         """Return whether the configuration lists `peer` as a voter and records `disk` as its data directory ID."""
@@ -106,6 +121,8 @@ def apply_change(
         if member is None:
             return ConfChangeRejection("unknown_peer", f"{peer!r} is not a member of this cluster")
         after = {other: entry for other, entry in members.items() if other != peer}
+    elif is_temporary(peer) and change != ConfChange(peer, "nonvoter"):
+        return ConfChangeRejection("temporary_peer", f"{peer!r} is a worker, which has neither a vote nor an address")
     else:
         voted = member is not None and member.role == "voter"
         role: Role = "learner" if change.role == "voter" and not voted else change.role
@@ -114,6 +131,8 @@ def apply_change(
         after = {**members, peer: RaftMember(disk, role, address)}
     if len(after) > MAX_MEMBERS:
         return ConfChangeRejection("too_many", f"a cluster can have at most {MAX_MEMBERS} peers")
+    if sum(map(is_temporary, after)) > MAX_TEMPORARY:
+        return ConfChangeRejection("too_many", f"a cluster can have at most {MAX_TEMPORARY} workers")
     if sum(entry.role != "nonvoter" for entry in after.values()) > MAX_VOTERS:
         return ConfChangeRejection(
             "too_many", f"a cluster can have at most {MAX_VOTERS} voters; add the peer with --nonvoter"

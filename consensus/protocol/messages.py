@@ -11,7 +11,7 @@ Invariants:
   it does commands and their fields, because peers compare the fingerprints of their messages.
 """
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -48,6 +48,7 @@ from quorate.scheduling.placement.score import PeerLoad
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
 MAX_ANCHORS = 64
 MAX_REPORTED_HASHES = 4_096
+MAX_QUERIES = 1_024
 MAX_RENEWALS = 10_000
 """The maximum number of client session renewals in one `StatusReportReply`."""
 
@@ -304,6 +305,32 @@ class HistoryReply(msgspec.Struct, frozen=True, array_like=True, tag="hr"):
     """The log index that the receiver must apply first, because the page lacks the rows deleted up to there."""
 
 
+class HistoryQuery(msgspec.Struct, frozen=True, array_like=True):
+    """A lookup of one row. Each kind stands for a `find` method of `HistoryPort`, and the other fields are its key."""
+
+    kind: Literal["task", "key", "unique_key", "record", "record_at"]
+    names: Annotated[tuple[Name, ...], Meta(max_length=3)]
+    end_seq: Count = 0
+
+
+class LookupRequest(msgspec.Struct, frozen=True, array_like=True, tag="lq"):
+    """Ask for rows of the history on behalf of a peer that keeps none (see `replica/remote_history.py`)."""
+
+    number: RequestId
+    index: Index
+    """The log index that the recipient must have applied."""
+    queries: Annotated[list[HistoryQuery], Meta(max_length=MAX_QUERIES)]
+
+
+class LookupReply(msgspec.Struct, frozen=True, array_like=True, tag="lr"):
+    """The answers to the first queries of a `LookupRequest`, as of log index `index`. There may be none."""
+
+    number: RequestId
+    index: Index
+    rows: Annotated[list[bytes], Meta(max_length=MAX_QUERIES)]
+    """Each row as msgpack, or empty bytes if the query has found nothing."""
+
+
 PeerNames = Annotated[tuple[PeerName, ...], Meta(max_length=MAX_MEMBERS)]
 
 
@@ -480,6 +507,8 @@ Message = (
     | KeepaliveReply
     | HistoryRequest
     | HistoryReply
+    | LookupRequest
+    | LookupReply
     | BlobRequest
     | BlobChunk
     | StatusReport

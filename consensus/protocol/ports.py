@@ -18,7 +18,7 @@ from quorate.scheduling.model.journal import JournalPage
 from quorate.scheduling.model.task import Attempt, Task, TaskId, UniqueKey
 
 PeerId = str
-"""A peer's ID from the cluster file, matching `[a-z0-9][a-z0-9-]{0,30}`."""
+"""A peer's ID. See `bounds.PeerName` for its form."""
 
 
 class Clock(Protocol):

@@ -11,7 +11,7 @@ Invariants:
 - A voter with a new disk is demoted by one change and promoted by the next.
 - A change is rejected if a majority of the resulting voters is unreachable.
 - A leader that is no longer a voter transfers leadership once that change is committed (section 4.2.2).
-- The entry that removes a peer also revokes its identity.
+- The entry that removes a peer also revokes its identity, unless it is a temporary peer, which has no certificate.
 """
 
 from collections.abc import Callable, Mapping
@@ -159,6 +159,6 @@ class ConfChanger(RaftComponent):
     def _propose(self, members: dict[PeerId, RaftMember]) -> None:
         before = self._roster.config
         revocations = before.revocations
-        for removed in sorted(before.members.keys() - members.keys()):
+        for removed in sorted(before.permanent.keys() - members.keys()):
             revocations = with_removal(revocations, removed, self._clock.wall_ms())
         self._log.propose(encode_config(dict(sorted(members.items())), revocations))

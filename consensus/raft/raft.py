@@ -13,7 +13,7 @@ from typing import Any
 
 from quorate.consensus.protocol import messages
 from quorate.consensus.protocol.bounds import MAX_ENTRY_BYTES
-from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
+from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection, is_temporary
 from quorate.consensus.protocol.messages import BootstrapStatus, Hello, RaftMessage, RequestVote
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate, RevocationChange
@@ -204,6 +204,9 @@ class Raft(RaftCore):
         self.replication.disconnected(peer)
         self.reads.disconnected(peer)
         self.bootstrap.disconnected(peer)
+        if is_temporary(peer):  # It may never return, and its next handshake restores all of this.
+            self.eligibility.forget(peer)
+            self.forks.forget(peer)
 
     # --- inputs
 

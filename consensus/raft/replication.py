@@ -26,6 +26,7 @@ from typing import TypeVar
 
 import msgspec
 
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply, SnapshotReply
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.compaction import Compaction
@@ -324,7 +325,8 @@ class Replication(RaftComponent):
 
     def _is_current(self, sender: PeerId, term: int) -> bool:
         if term != self._state.term or not self._state.leading:
-            if not self._elections.adopt_higher_term(term):
+            # A temporary peer is not trusted to depose the leader. The voters tell it of a real new term.
+            if is_temporary(sender) or not self._elections.adopt_higher_term(term):
                 self._state.counters.stale_terms += 1
             return False
         progress = self.progress.get(sender)

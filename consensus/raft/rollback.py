@@ -18,7 +18,7 @@ Invariants:
 from collections.abc import Callable
 
 from quorate.consensus.protocol.bounds import WalPosition
-from quorate.consensus.protocol.members import directory_of, generation_of, majority_of, next_disk_id
+from quorate.consensus.protocol.members import directory_of, generation_of, is_temporary, majority_of, next_disk_id
 from quorate.consensus.protocol.messages import DiskMark, Hello
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.raft.core.context import RaftComponent, RaftCore
@@ -47,6 +47,8 @@ class RollbackDetector(RaftComponent):
         With one or two voters, every quorum includes all of them. Their marks are withheld, because a new disk ID would
         protect nothing and would cost the quorum.
         """
+        if is_temporary(self._roster.me):
+            return {}  # It is not trusted to take a voter's vote away.
         config = self._roster.config
         indispensable = config.voters if majority_of(config.voters) == len(config.voters) else {}
         return {
@@ -56,7 +58,8 @@ class RollbackDetector(RaftComponent):
         }
 
     def on_hello(self, hello: Hello) -> None:
-        self._claimed[hello.peer] = DiskMark(hello.disk, hello.incarnation, hello.flushed)
+        if not is_temporary(hello.peer):  # It has no vote to forget, and never restarts.
+            self._claimed[hello.peer] = DiskMark(hello.disk, hello.incarnation, hello.flushed)
 
     def connected(self, peer: PeerId) -> None:
         """Replace the mark of a peer that has accepted this peer's handshake."""

@@ -14,6 +14,7 @@ from quorate.consensus.fsm.records.kv import TaskCheckpoints
 from quorate.consensus.fsm.workflows.journals import read_chunks
 from quorate.consensus.protocol.commands import Done, Outcome, Refused, RestoreArchive
 from quorate.consensus.replica.replica import Replica
+from quorate.scheduling.model.history import ArchivedRecord
 from quorate.scheduling.model.journal import Called, Ended, JournalPage
 from quorate.scheduling.model.task import Task, TaskId
 
@@ -61,13 +62,9 @@ def restore_archives(
         then(None)
         return
     task = remaining[0]
-    assert task.archive is not None
+    archive = task.archive
+    assert archive is not None
     number = replica.machine.count_restored_parts(task)
-    part = replica.find_record_at(task.archive.first_seq + number)
-    if part is None:
-        detail = f"the history of this peer lacks the journal or checkpoints of task {task.id}; try another peer"
-        then(Refused("not_retryable", detail))
-        return
     continue_restore = partial(restore_archives, replica, remaining, deadline, then)
 
     def on_outcome(outcome: Outcome, _index: int) -> None:
@@ -78,7 +75,15 @@ def restore_archives(
         else:
             then(RESTORE_INTERRUPTED)  # A copy changes nothing that a caller can see, so the outcome is definite.
 
-    replica.propose(RestoreArchive(task.id, task.archive, number, part.data), deadline, on_outcome)
+    def restore(part: ArchivedRecord | None) -> None:
+        if part is None:
+            detail = f"the history of this peer lacks the journal or checkpoints of task {task.id}; try another peer"
+            then(Refused("not_retryable", detail))
+        else:
+            replica.propose(RestoreArchive(task.id, archive, number, part.data), deadline, on_outcome)
+
+    find_part = partial(replica.find_record_at, archive.first_seq + number)
+    replica.lookups.search(find_part, deadline, restore, partial(then, RESTORE_INTERRUPTED))
 
 
 def list_open_calls(replica: Replica, workflow: Task) -> set[TaskId]:

@@ -181,6 +181,8 @@ class BlobTransfers:
             if is_cut_off or now >= transfer.requested_at + CHUNK_TIMEOUT_S:
                 self._windows[transfer.sources[0]] = _Window()
                 self._try_next_source(blob)
+        if not self.active:
+            self._windows = {peer: window for peer, window in self._windows.items() if peer in connected}
 
     def wake_at(self) -> float:
         """Return the earliest time at which a chunk can time out, even one that has not been requested yet."""

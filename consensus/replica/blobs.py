@@ -416,7 +416,7 @@ class BlobStore:
         has_work = self._retry_at < inf or self._requests or self._dirty or self.transfers.active
         if not (has_work or self.local or self.damaged or machine.blobs.records):
             return
-        if (basis := (machine.blobs, self._raft.config, self._raft.disk_id)) != self._basis:
+        if (basis := (machine.blobs, self._raft.config.permanent, self._raft.disk_id)) != self._basis:
             self._basis = basis
             self.on_changed([*sorted(self.local), *sorted(machine.blobs.records), *sorted(self.damaged | self._unheld)])
         if now >= self._retry_at:

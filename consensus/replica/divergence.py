@@ -10,8 +10,8 @@ Invariants:
 - A peer applies an entry only after a reference has applied it, and compares the hashes before the entry has any
   effect. If the other voters are a majority, it stops waiting for references that are stopped or do not answer, and
   compares when they return.
-- While a member is absent or runs another build, the state is hashed after every entry. Otherwise it is hashed about
-  once per second, and when a peer's session opens or ends.
+- While a permanent member is absent, or any member runs another build, the state is hashed after every entry.
+  Otherwise it is hashed about once per second, and when a peer's session opens or ends.
 """
 
 from collections import Counter
@@ -21,7 +21,7 @@ from typing import Protocol
 from quorate.consensus.fsm import ApplyResult
 from quorate.consensus.fsm.resources.builds import rank_build
 from quorate.consensus.fsm.store.tables import HASH_BYTES
-from quorate.consensus.protocol.members import majority_of
+from quorate.consensus.protocol.members import is_temporary, majority_of
 from quorate.consensus.protocol.messages import Message, StateHashReport
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.digests import DigestRecorder
@@ -105,7 +105,8 @@ class DivergenceDetector:
         alive = [peer for peer in self._references if raft.is_reachable(peer) or peer in machine.sessions]
         self._awaited = [peer for peer in alive if peer not in self._lagging]
         self._is_minority = len(raft.voters) - len(self._references) < majority_of(raft.voters)
-        is_absent = any(peer not in present or peer not in machine.sessions for peer in members)
+        permanent = [peer for peer in members if not is_temporary(peer)]  # A temporary peer is never a reference.
+        is_absent = any(peer not in present or peer not in machine.sessions for peer in permanent)
         self._hashes_every_entry = is_absent or bool(self.other_builds)
         self.needs_every_step = bool(self.other_builds or self._references or self.quarantine.is_active)
         self._schedule_report()

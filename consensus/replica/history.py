@@ -21,6 +21,7 @@ from typing import Protocol
 from quorate.consensus.fsm import StateMachine
 from quorate.consensus.fsm.history.retention import spans_of
 from quorate.consensus.protocol.levels import pack
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.messages import HistoryReply, HistoryRequest, Message
 from quorate.consensus.protocol.ports import HistoryPort, PeerId, Ports
 from quorate.consensus.raft import Raft
@@ -71,8 +72,8 @@ class HistoryGatedSnapshot:
         self._source.close()
 
 
-class BackfillHost(Protocol):
-    """The part of `Replica` that `HistoryBackfill` uses."""
+class HistoryHost(Protocol):
+    """The part of `Replica` that `HistoryBackfill` and `HistoryLookups` use."""
 
     settings: PeerSettings
     ports: Ports
@@ -87,7 +88,7 @@ class BackfillHost(Protocol):
 class HistoryBackfill:
     """Fetches missing history rows from other peers and serves their requests."""
 
-    def __init__(self, replica: BackfillHost) -> None:
+    def __init__(self, replica: HistoryHost) -> None:
         self._replica = replica
         self._history = replica.ports.history
         self._hit = replica.ports.failpoints.hit
@@ -142,7 +143,7 @@ class HistoryBackfill:
 
     def _skip_unrecoverable_rows(self) -> None:
         """Stop waiting for rows that no peer has, for example because all history files were deleted."""
-        others = self._replica.raft.config.members.keys() - {self._replica.settings.me}
+        others = self._replica.raft.config.permanent.keys() - {self._replica.settings.me}
         now = self._now()
         if all(now - self._incomplete_peers.get(peer, -inf) < INCOMPLETE_TTL_S for peer in others):
             self._give_up()
@@ -238,7 +239,7 @@ class HistoryBackfill:
             self._request_at = now + POLL_S
             return
         self._request_at = now + REQUEST_RETRY_S
-        connected = self._replica.raft.connected_peers()
+        connected = [peer for peer in self._replica.raft.connected_peers() if not is_temporary(peer)]
         others = [peer for peer in connected if peer != self._last_source] or connected
         if not others:
             return

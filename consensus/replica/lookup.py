@@ -5,6 +5,7 @@ instead. It adds the results to the proposed command, together with the log inde
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import accumulate, pairwise
 from types import MappingProxyType
 from typing import NamedTuple
@@ -51,6 +52,8 @@ class SubmissionLookup(NamedTuple):
     found: tuple[FinishedDependency, ...]
     missing: str
     """The first dependency that this replica cannot find, or ""."""
+    related: tuple[Task, ...] = ()
+    """The other tasks that the caller has asked for, as far as they exist."""
 
 
 LookupReply = Callable[[SubmissionLookup | Refused], None]
@@ -71,6 +74,7 @@ def look_up_current(
     deadline: float,
     then: LookupReply,
     staged: Mapping[TaskId, str] = NOTHING_STAGED,
+    related: Sequence[TaskId] = (),
 ) -> None:
     """Pass the lookup of `tasks` to `then`, or `HISTORY_INCOMPLETE` or `READ_FAILED` if it must be repeated later.
 
@@ -79,17 +83,25 @@ def look_up_current(
     """
 
     def look_up() -> SubmissionLookup | Refused:
-        if not replica.history_complete and any(map(needs_lookup, tasks)):
+        if not replica.history_complete and (related or any(map(needs_lookup, tasks))):
             return HISTORY_INCOMPLETE
         if any(replica.machine.is_being_created(dependency) for task in tasks for dependency in task.after):
             return HISTORY_INCOMPLETE
-        return look_up_submission(replica, tasks, staged)
+        lookup = look_up_submission(replica, tasks, staged)
+        if related and not isinstance(lookup, Refused):
+            return lookup._replace(related=tuple(filter(None, map(replica.find, related))))
+        return lookup
 
-    lookup = look_up()
-    if lookup is not HISTORY_INCOMPLETE and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
-        replica.read(deadline, lambda index: then(READ_FAILED if index is None else look_up()))
-    else:
-        then(lookup)
+    def search(on_found: LookupReply) -> None:
+        replica.lookups.search(look_up, deadline, on_found, partial(then, HISTORY_INCOMPLETE))
+
+    def confirm(lookup: SubmissionLookup | Refused) -> None:
+        if lookup is not HISTORY_INCOMPLETE and (isinstance(lookup, Refused) or lookup.missing or lookup.duplicates):
+            replica.read(deadline, lambda index: then(READ_FAILED) if index is None else search(then))
+        else:
+            then(lookup)
+
+    search(confirm)
 
 
 def look_up_submission(

@@ -38,6 +38,7 @@ from quorate.consensus.replica.keepalives import ClientRenewals, KeepaliveSender
 from quorate.consensus.replica.proposer import Proposer, Reply
 from quorate.consensus.replica.reactor import Reactor
 from quorate.consensus.replica.reads import LinearizableReads, ReadReply
+from quorate.consensus.replica.remote_history import HistoryLookups
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.replica.ticker import Ticker
 from quorate.consensus.replica.waiters import CoordinationWaiters
@@ -149,6 +150,7 @@ class Replica:
         self.propose_reserved = self.proposer.propose_reserved
         self.divergence.quarantine.prepare_replay()
         self.backfill = HistoryBackfill(self)
+        self.lookups = HistoryLookups(self, lambda: self.history_complete)
         self.blobs = BlobStore(self, self.divergence.is_unconfirmed)
         self.proposer.wait_for_blobs = self.blobs.hold
         self.raft.confchange.allows_voters = self.blobs.allows_voters
@@ -243,14 +245,14 @@ class Replica:
     def reject_if_unavailable(self, reply: Reply, *, needs_space: bool = False) -> bool:
         """Reply with a rejection and return True if this peer is superseded, diverged, stopping or stalled.
 
-        With `needs_space`, the same applies if its disk is nearly full. A stopping peer that is the only member accepts
-        requests until its attempts have ended, because its clients have no other peer to turn to.
+        With `needs_space`, the same applies if its disk is nearly full. A stopping peer that is the only permanent
+        member accepts requests until its attempts have ended, because its clients have no other peer to turn to.
         """
         if self.retirement:
             reply(self.retirement, 0)
         elif self.divergence.quarantined:
             reply(Refused("quarantined", self.divergence.quarantined), 0)
-        elif self.closing or (self.stopping and self.raft.config.members.keys() != {self.settings.me}):
+        elif self.closing or (self.stopping and self.raft.config.permanent.keys() != {self.settings.me}):
             reply(Refused("stopping", "this peer is shutting down; use another peer"), 0)
         elif self.is_stalled_follower:
             reply(DISK_HUNG, 0)
@@ -389,6 +391,7 @@ class Replica:
         self.digests = DigestRecorder(machine.index)
         self._record_snapshot_size()
         self.divergence.on_snapshot_installed()
+        self.lookups.on_snapshot_installed()
         self.reactor.restart(index)
         proposer = self.proposer
         for number in list(proposer.pending):

@@ -19,6 +19,7 @@ from quorate.node.config.loader import dump_config
 from quorate.node.config.model import TokensConfig
 from quorate.node.config.source import ConfigSource
 from quorate.node.config.validation import check_config
+from quorate.node.config.worker import dump_shared_settings
 
 CERTIFICATES = TlsConfig.in_directory(Path("certs"))
 TOKENS = TokensConfig(Path("tokens.yaml"))
@@ -58,6 +59,9 @@ class JoinBundleIssuer:
     @property
     def issues_certificates(self) -> bool:
         return self._certs is not None and (self._certs / "ca.key").exists()
+
+    def dump_worker_settings(self) -> str:
+        return dump_shared_settings(self._config)
 
     def issue(self, peer: str, raft: str, http: str, csr: str, members: Iterable[MemberStatus]) -> JoinBundleInfo:
         """Build the configuration and credentials that a joining peer needs, or raise JoinRejectedError.

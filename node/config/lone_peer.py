@@ -27,7 +27,7 @@ SOURCE = ConfigSource("command line")
 RECORD_NAME = "generated-cluster.yaml"
 TOKENS_NAME = "tokens.yaml"
 _HEADER = "# The settings of the last start, for other commands. `quorate peer --data` overwrites this file.\n"
-_PEER_KEYS = frozenset({"capabilities", "cost", "labels", "region", "resources"})
+PEER_KEYS = frozenset({"capabilities", "cost", "labels", "region", "resources"})
 _CLUSTER_ONLY_KEYS = frozenset({"peers", "shards", "default_shard"})
 _LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}
 
@@ -57,12 +57,13 @@ def configure(
         peer["http"] = http
     document: dict[str, Any] = {"cluster": CLUSTER, "peers": [peer], "modules": list(modules)}
     for key, text in settings.items():
-        _assign(peer if key.partition(".")[0] in _PEER_KEYS else document, key, text)
+        assign(peer if key.partition(".")[0] in PEER_KEYS else document, key, text)
     document["tokens"] = document.get("tokens") or {"file": str(data / TOKENS_NAME)}
     return convert(document, SOURCE, Path.cwd(), PEER_ID)
 
 
-def _assign(section: dict[str, Any], key: str, text: str) -> None:
+def assign(section: dict[str, Any], key: str, text: str) -> None:
+    """Set a key, given as a dotted path, to a value in YAML notation. Raises ConfigError."""
     *parents, name = path = key.split(".")
     if path[0] in _CLUSTER_ONLY_KEYS:
         raise ConfigError([SOURCE.problem(key, "a lone peer does not have this setting", "write a cluster file")])

@@ -136,6 +136,8 @@ class Authenticator:
         """Return the problem to end a connection with if its credential is no longer valid."""
         if connection.token_hash is not None and (problem := self._check_token(connection.token_hash)):
             return problem
+        if connection.join_token and connection.join_token not in self.peer.machine.join_tokens:
+            return _unauthenticated("the join token is revoked")
         for certificate in (connection.client_certificate, connection.forwarded_certificate):
             if certificate is not None and (problem := self._check_certificate(certificate)):
                 return problem

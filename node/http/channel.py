@@ -70,6 +70,13 @@ async def open_channel(service: HttpService, request: HttpRequest) -> web.Stream
         autoping=False,  # aiohttp would answer all buffered pings without yielding to the event loop.
         max_msg_size=api.MAX_REQUEST_BYTES + 1,  # aiohttp rejects a message that reaches its limit.
     )
+    return await accept_websocket(service, request, socket)
+
+
+async def accept_websocket(
+    service: HttpService, request: HttpRequest, socket: web.WebSocketResponse
+) -> web.WebSocketResponse:
+    """Complete a WebSocket handshake, or raise `ProblemError` (400)."""
     if "Sec-WebSocket-Protocol" in request.headers:  # aiohttp would log the value and ignore it.
         raise invalid_field("Sec-WebSocket-Protocol", "a channel has no subprotocols; remove this header")
     is_key_ascii = request.headers.get("Sec-WebSocket-Key", "").isascii()  # aiohttp raises `ValueError` otherwise.

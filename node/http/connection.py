@@ -49,6 +49,8 @@ class HttpConnection(web.RequestHandler):
         """The hash of the bearer token of the request in progress."""
         self.client_certificate: Certificate | None = None
         """The client certificate, once a request has been authenticated with it."""
+        self.join_token = ""
+        """The ID of the join token with which a worker has opened this connection."""
         self.forwarded_certificate: Certificate | None = None
         """The certificate of the caller for which another peer has sent the request in progress."""
         self._limiter = limiter
@@ -129,6 +131,7 @@ class HttpConnection(web.RequestHandler):
     def end_request(self) -> None:
         """Record that the handler has returned, so that the connection waits for the next request."""
         self._request = self.token_hash = self.forwarded_certificate = None
+        self.join_token = ""
         self._expects_head = True
         self._head_bytes = 0
         self._head_tail = b""

@@ -50,6 +50,8 @@ CRITICAL_OPERATIONS: Final = frozenset(
         # Operations that free resources
         *("session_close", "lock_release", "election_resign"),
         "cancel",
+        # The workers that could reduce the load
+        *("authorities", "join_worker", "worker_link"),
         # Administration
         *("pause", "resume", "peer_pause", "peer_resume", "peer_drain", "schedule_pause"),
     }

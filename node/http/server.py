@@ -49,6 +49,7 @@ from quorate.node.http.blob_gateway import BlobGateway
 from quorate.node.http.channel import Channel, MessageRequest, Watch, build_response, decode_request, find_watch
 from quorate.node.http.cluster.metrics import PeerCollector, RequestMetrics, TaskMetrics
 from quorate.node.http.cluster.overview import list_and_group_failures
+from quorate.node.http.cluster.workers import WorkerSocket
 from quorate.node.http.connection import HttpConnection
 from quorate.node.http.connection_limits import TOO_MANY_FILES, ConnectionLimiter, ConnectionSlot
 from quorate.node.http.dispatch import route_to_shard, wrong_shard
@@ -77,6 +78,7 @@ from quorate.node.http.tasks.count import list_and_count
 from quorate.node.security.authorization import UNLISTED, AccessDeniedError, Caller, identify
 from quorate.node.system.housekeeping import Housekeeper
 from quorate.node.task_logs.store import TelemetryExchange
+from quorate.node.transport.websocket import WebSocketLinks
 
 if TYPE_CHECKING:
     from quorate.node.http.dashboard import Dashboard
@@ -112,6 +114,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
     failures: SummarizeFailures | None = None,
     host_status: Callable[[], HostStatus] = HostStatus,
     reload: Reload | None = None,
+    worker_links: WebSocketLinks | None = None,
 ) -> "HttpServer":
     """Create the HTTP server of a peer. This requires a running event loop.
 
@@ -128,6 +131,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         failures: Groups recently failed tasks. By default they are listed through `history`, which suits a small one.
         host_status: Reports on the peer's workers and certificates.
         reload: Reloads the application. Without it, the server rejects such requests.
+        worker_links: Carries the connections of workers. A peer that has `settings.join_issuer` needs it.
     """
     loop = asyncio.get_running_loop()
     admission = AdmissionControl(settings.limits, loop, peer.now)
@@ -161,6 +165,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         shards=shards,
         telemetry=telemetry,
         reload=reload,
+        worker_links=worker_links,
     )
     return HttpServer(service, Authenticator(settings, identify_certificate, peer, shards), loop)
 
@@ -237,6 +242,8 @@ class HttpServer:
         for subscription in self._subscriptions:
             subscription.close()
         self._service.waiters.stop()
+        if self._service.worker_links is not None:
+            self._service.worker_links.keep_only(())
         self._server.pre_shutdown()
         # A forwarded long poll cannot return the current state, so it must fail while an error can still be sent.
         self._loop.call_later(timeout_s / 2, self._service.shards.client.abort)
@@ -289,7 +296,9 @@ class HttpServer:
         except Exception as error:  # noqa: BLE001 - a bug in one handler must not stop the peer
             response = connection.problem_response(raw, _to_problem(error, name))
         self._request_metrics.observe(name, response.status, self._loop.time() - started)
-        if isinstance(response, web.WebSocketResponse):
+        if isinstance(response, WorkerSocket):
+            await response.serve(raw)
+        elif isinstance(response, web.WebSocketResponse):
             await Channel(self._service, raw, response, self._handle_message).serve()
         connection.end_request()
         return response

@@ -29,6 +29,7 @@ from quorate.node.http.settings import CountEnded, HistoryList, HttpSettings, Re
 from quorate.node.http.shards.sharding import Sharding
 from quorate.node.http.task_info import render_task
 from quorate.node.task_logs.store import TelemetryExchange
+from quorate.node.transport.websocket import WebSocketLinks
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.failures import has_failed_for_caller
 from quorate.scheduling.model.history import RetentionFloor
@@ -67,6 +68,8 @@ class HttpService:
     """Fetches task logs and progress. A simulated peer has none."""
     reload: Reload | None = None
     """Only a standalone peer can reload its application."""
+    worker_links: WebSocketLinks | None = None
+    """Carries the connections of workers. A simulated peer has none."""
     shard_probes: dict[str, asyncio.Task[ShardStatusInfo]] = field(default_factory=dict)
     """The latest request for the status of each other shard."""
     starting_peers: dict[str, tuple[int, float]] = field(default_factory=dict)

@@ -49,6 +49,15 @@ def is_peer_certificate(certificate: Mapping[str, Any]) -> bool:
         return False
 
 
+class PeerOnlySSLObject(ssl.SSLObject):
+    """Fails the handshake of an asyncio client unless the server has a peer certificate, before any data is sent."""
+
+    def do_handshake(self) -> None:
+        super().do_handshake()
+        if not is_peer_certificate(self.getpeercert() or {}):
+            raise ssl.SSLCertVerificationError("the server did not present a peer certificate")
+
+
 def _parse_identity(certificate: Mapping[str, Any], cluster: str | None) -> CertificateIdentity:
     if not certificate:
         raise UntrustedCertificateError("the remote side presented no certificate")

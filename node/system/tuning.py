@@ -5,6 +5,7 @@ application. For example, `gc.freeze()` exempts all existing objects from collec
 """
 
 import ctypes
+import functools
 import gc
 import os
 import sys
@@ -74,6 +75,7 @@ def collect_replaced_state() -> None:
     tune_gc()
 
 
+@functools.cache  # A worker starts one node for each of its memberships.
 def start_heap_trimmer() -> None:
     """Start a thread that regularly releases the free pages of the C heap.
 

@@ -32,6 +32,8 @@ class HandshakeRejection(msgspec.Struct, frozen=True, array_like=True, tag="no")
     reason: str
     lineage: Lineage = Lineage()
     """The sender's lineage, from which the rejected peer can tell whether its cluster was superseded."""
+    code: str = ""
+    """For a temporary peer, the rejection of `TemporaryPeers.admit`, which says whether another attempt can succeed."""
 
 
 class HandshakeRejectedError(WireError):

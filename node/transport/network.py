@@ -1,7 +1,7 @@
 """Send and receive frames between the peers of a cluster.
 
 Invariants:
-- Each pair of peers uses one connection per direction.
+- Each pair of permanent peers uses one connection per direction. See `websocket.py` for temporary peers.
 - Frames on a connection arrive once and in order, or the connection drops and both sides notice.
 - A frame from an older connection is never delivered after a frame from a newer one.
 """
@@ -15,6 +15,7 @@ from quorate.node.config import Address
 from quorate.node.transport.listener import PeerListener
 from quorate.node.transport.outbound import OutboundLink
 from quorate.node.transport.settings import TransportCallbacks, TransportSettings
+from quorate.node.transport.websocket import WebSocketLinks
 
 DRAIN_TIMEOUT_S = 0.5
 
@@ -27,6 +28,8 @@ class Transport:
         self._create_link = functools.partial(OutboundLink, settings, callbacks)
         self._links = {peer: self._create_link(peer, [address]) for peer, address in settings.addresses.items()}
         self.listener = PeerListener(settings, callbacks, self._links)
+        self.worker_links = WebSocketLinks(settings, callbacks)
+        """The connections that temporary peers have opened on the HTTP port."""
         self._running: dict[PeerId, asyncio.Task[None]] = {}
         self._started = False
 
@@ -50,7 +53,9 @@ class Transport:
     def send(self, to: PeerId, frame: bytes) -> bool:
         """Queue a frame. Return False if the peer is unknown or disconnected, or its queue is full."""
         link = self._links.get(to)
-        return link is not None and link.connection is not None and link.connection.send(frame)
+        if link is None:
+            return self.worker_links.send(to, frame)
+        return link.connection is not None and link.connection.send(frame)
 
     def set_peers(self, peers: Mapping[PeerId, str]) -> None:
         """Maintain connections to exactly these peers, given with their last known addresses."""
@@ -58,6 +63,7 @@ class Transport:
             self._links.pop(peer).close()
         for peer in self.listener.established.keys() - peers.keys():
             self.listener.established[peer].close()
+        self.worker_links.keep_only(peers)
         for peer, last_known in sorted(peers.items()):
             addresses = list(filter(None, dict.fromkeys([self._settings.addresses.get(peer), _parse(last_known)])))
             if peer in self._links:

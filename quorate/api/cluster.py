@@ -254,7 +254,7 @@ class MemberChangeInfo(msgspec.Struct):
 
     Attributes:
         id: Peer ID.
-        role: Membership role, such as `voter` or `nonvoter`.
+        role: Membership role: `voter`, `learner`, `nonvoter` or `worker`.
         pending: After a removal, the members that have not stored it yet.
         pending_shards: After a removal, the other shards that have not been reached yet and still trust the peer.
     """

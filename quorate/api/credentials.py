@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from quorate.api.cluster import ADDRESS, PEER_ID_PATTERN
 from quorate.api.endpoint import IDEMPOTENT, Endpoint, delete, post, read, read_local
+from quorate.api.parameters import Query
 from quorate.api.types import PATTERN_END, integer_range, matching
 
 _Token = Annotated[str, matching("([a-z0-9][a-z0-9-]{0,30}|[0-9a-f]{64})", "a token name or a SHA-256 hash in hex")]
@@ -16,6 +17,7 @@ _Certificate = Annotated[str, Meta(min_length=1, max_length=16_384, description=
 _Text = Annotated[str, Meta(max_length=80)]
 _Time = Annotated[int, Meta(ge=0, le=253_402_300_799_000)]
 
+JOIN_TOKEN_HEADER: Final = "Quorate-Join-Token"
 MAX_EXCHANGED: Final = 128
 """The maximum number of entries that a peer sends to another shard in one request."""
 
@@ -24,14 +26,15 @@ class JoinTokenRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults
     """Options for a new join token.
 
     Attributes:
-        uses: Number of peers that may join with the token.
-        ttl: Lifetime of the token, in seconds.
-        role: Role of the joining peers. A voter starts as a learner.
+        uses: Number of peers that may join with the token. The default is 1.
+        ttl: Lifetime of the token, in seconds. The default is one hour.
+        role: Role of the joining peers. A voter starts as a learner. A token for the role `worker` has neither a
+            number of uses nor a lifetime, and is valid until it is revoked.
     """
 
-    uses: Annotated[int, integer_range(1, 64)] = 1
-    ttl: Annotated[float, Meta(ge=1, le=2592000, description="seconds from 1 to 2,592,000")] = 3600.0
-    role: Literal["voter", "nonvoter"] = "nonvoter"
+    uses: Annotated[int, integer_range(1, 64)] | None = None
+    ttl: Annotated[float, Meta(ge=1, le=2592000, description="seconds from 1 to 2,592,000")] | None = None
+    role: Literal["voter", "nonvoter", "worker"] = "nonvoter"
 
 
 class JoinRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -63,23 +66,23 @@ class NewJoinTokenInfo(msgspec.Struct):
         id: Token ID, used to revoke it.
         token: The secret token. It cannot be retrieved again.
         url: URL that joining peers contact.
-        expires_at: When the token expires.
+        expires_at: When the token expires. It is null for a token that admits workers.
         role: Role of the joining peer.
-        uses: Number of peers that can join with the token in total.
+        uses: Number of peers that can join with the token in total. It is null for a token that admits workers.
         issues_certificates: Whether the peer at that URL can issue certificates.
     """
 
     id: str
     token: str
     url: str
-    expires_at: datetime
+    expires_at: datetime | None
     role: str
-    uses: int
+    uses: int | None
     issues_certificates: bool
 
     def __repr__(self) -> str:
         """Omit the secret, so that it does not end up in logs."""
-        return f"<join token {self.id}, expires {self.expires_at}>"
+        return f"<join token {self.id}, expires {self.expires_at or 'never'}>"
 
 
 class JoinTokenInfo(msgspec.Struct):
@@ -87,17 +90,17 @@ class JoinTokenInfo(msgspec.Struct):
 
     Attributes:
         role: Role of the joining peer.
-        uses: Number of peers that can join with the token in total.
-        joined: IDs of the peers that have joined with it.
-        expires_at: When the token expires.
+        uses: Number of peers that can join with the token in total. It is null for a token that admits workers.
+        joined: IDs of the peers that have joined with it. Workers are not listed.
+        expires_at: When the token expires. It is null for a token that admits workers.
         principal: Principal that created it.
     """
 
     id: str
     role: str
-    uses: int
+    uses: int | None
     joined: Sequence[str]
-    expires_at: datetime
+    expires_at: datetime | None
     principal: str
 
 
@@ -133,6 +136,42 @@ class JoinInfo(msgspec.Struct):
     id: str
     role: str
     bundle: JoinBundleInfo
+
+
+class WorkerJoinRequest(msgspec.Struct, forbid_unknown_fields=True):
+    """A worker's request for the settings of the cluster.
+
+    Attributes:
+        token: A join token for workers.
+    """
+
+    token: Annotated[str, Meta(max_length=200)]
+
+
+class WorkerJoinInfo(msgspec.Struct):
+    """What a worker needs to start.
+
+    Attributes:
+        file: The settings that all peers share, in the notation of a cluster file.
+        shard: The shard that the worker joins. Empty if the cluster has no shards.
+        peers: The URL of each permanent member, by its ID. It is empty if it is unknown.
+        build: The version of Quorate on the responding peer, with a digest of its code.
+    """
+
+    file: str
+    shard: str
+    peers: dict[str, str]
+    build: str
+
+
+class WorkerLinkQuery(Query, kw_only=True):
+    """Names the other end of a worker's connection.
+
+    Attributes:
+        peer: ID of the peer that the worker means to reach.
+    """
+
+    peer: Annotated[str, Meta(max_length=31)] = ""
 
 
 class RevocationRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -265,6 +304,29 @@ JOIN: Final = Endpoint(
     retry=IDEMPOTENT,
     requests=(JoinRequest,),
     public=True,
+)
+JOIN_WORKER: Final = Endpoint(
+    "POST",
+    "/v1/cluster/join-worker",
+    "join_worker",
+    "Exchange a join token for the settings with which a worker starts",
+    WorkerJoinInfo,
+    permission=None,
+    retry=IDEMPOTENT,
+    requests=(WorkerJoinRequest,),
+    public=True,
+)
+WORKER_LINK: Final = read(
+    "/v1/cluster/worker-link",
+    "worker_link",
+    "Open a WebSocket for the private protocol between a worker and this peer",
+    bytes,
+    WorkerLinkQuery,
+    permission=None,
+    public=True,
+    status=101,
+    headers=(JOIN_TOKEN_HEADER,),
+    response_headers=("Upgrade", "Sec-WebSocket-Accept"),
 )
 REVOKE_CREDENTIALS: Final = post(
     "/v1/cluster/revocations",

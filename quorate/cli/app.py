@@ -18,7 +18,7 @@ from quorate.platforms.systemd import add_priority, writes_to_journal
 from quorate.termination import ensure_sigterm_exits
 
 SECTIONS = {
-    "Run peers": ("cluster.init", "cluster.dev", "cluster.up", "cluster.peer"),
+    "Run peers": ("cluster.init", "cluster.dev", "cluster.up", "cluster.peer", "cluster.worker"),
     "Tasks": (
         "tasks.submit",
         "tasks.task",

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import urllib.error
@@ -109,6 +110,32 @@ class LiveCluster:
     def wait_for_exit(self, peer: str, within_s: float = 30.0) -> int:
         """Wait for a peer to exit and return its exit code."""
         return self.processes.wait(peer, within_s)
+
+    # --- Workers ---
+
+    def create_worker_token(self) -> str:
+        status, response = self.request(self.ids[0], "POST", "/v1/cluster/join-tokens", {"role": "worker"})
+        assert status == 201, (status, response)
+        return str(response["token"])
+
+    def start_worker(self, name: str, token: str, *arguments: str, env: Mapping[str, str] = {}) -> None:
+        """Start `quorate worker` with modules and options. `name` identifies its process and its log."""
+        command = ["worker", *arguments, "--dir", str(self.directory / "scratch")]
+        connection = {"QUORATE_ENDPOINTS": ",".join(map(self.url, self.ids)), "QUORATE_JOIN_TOKEN": token}
+        forked: Any = ForkedPeer(command, self.processes.log_path(name), self.environment({**connection, **env}))
+        self.processes[name] = forked
+
+    def wait_for_worker(self, name: str, membership: int = 1) -> str:
+        """Wait until a worker has become ready for the nth time, and return its ID."""
+
+        def find_id() -> str:
+            log = self.log(name)
+            if (code := self.processes[name].poll()) is not None:
+                raise RuntimeError(f"worker {name} exited with code {code}; its log:\n{log[-3000:]}")
+            ids = re.findall(r"\] serving .*peer=(\S+)", log)
+            return str(ids[membership - 1]) if len(ids) >= membership else ""
+
+        return eventually(find_id, self.start_timeout_s, f"worker {name} is ready")
 
     # --- HTTP ---
 

@@ -6,7 +6,8 @@ what was decided after a task's failure and whether it worked.
 Invariants:
 - Reports are derived only from the log, so they are identical on all peers. They do not influence requeueing or
   placement.
-- A graceful shutdown is not a failure.
+- A graceful shutdown is not a failure. The loss of a temporary peer gets no report, because it never returns, and such
+  losses would displace the reports on the other peers.
 - Only a task's latest plan can still be waiting for its outcome. Before setting that outcome, callers must call
   `store.tasks.touch` to mark the task as changed.
 """
@@ -23,6 +24,7 @@ from quorate.consensus.fsm.store.store import Store
 from quorate.consensus.fsm.store.tables import record_from
 from quorate.consensus.protocol.commands import PlannedRecovery
 from quorate.consensus.protocol.events import PeerFailureEvent
+from quorate.consensus.protocol.members import is_temporary
 from quorate.scheduling.model.runtime import RecoveryPlan
 from quorate.scheduling.model.task import State, Task
 
@@ -38,6 +40,8 @@ def assess(store: Store, session: PeerSession, kind: PeerFailureKind, lost: Sequ
     The caller must already have removed the peer's session, and requeued, held or failed those tasks.
     `correlated` says whether the peer probably failed together with another one.
     """
+    if is_temporary(session.peer):
+        return
     if len(store.peer_failures.reports.records) >= MAX_RECORDS:
         store.peer_failures.reports.drop(min(store.peer_failures.reports.records))
     store.now.failures += 1

@@ -11,7 +11,7 @@ import msgspec
 
 from quorate.consensus.protocol.bounds import Index, Term
 from quorate.consensus.protocol.commands import Applied, PeerDescriptor, Slots
-from quorate.consensus.protocol.commands.cluster import ShardGroup
+from quorate.consensus.protocol.commands.cluster import JoinRole, ShardGroup
 from quorate.consensus.protocol.commands.entry import NO_ADJUSTMENTS, ClockAdjustments
 from quorate.scheduling.model.declaration import Declaration, Signature
 from quorate.scheduling.model.journal import Ended
@@ -296,10 +296,15 @@ class JoinTokenRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     """Total number of peers that may join with this token."""
     until_age: Instant
     """The age of the cluster (ms) at which the token expires, so that a clock correction cannot extend it."""
-    role: Literal["voter", "nonvoter"]
+    role: JoinRole
     by: str
     joined: dict[str, bytes] = {}
     """For each peer that joined with this token, the SHA-256 digest of that peer's own secret."""
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether the token admits workers, to which neither `uses` nor `until_age` applies."""
+        return self.role == "worker"
 
 
 class ShardRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):

@@ -1,7 +1,8 @@
 """Join tokens, which let new peers join the cluster.
 
 Invariants:
-- A token admits no more peers than its use limit, and none after it expires.
+- A token admits no more peers than its use limit, and none after it expires. A token for workers has neither limit,
+  and admits no other peer.
 - A peer that repeats its join request gets the same result.
 - If two joining peers request the same ID, only one gets it.
 """
@@ -27,7 +28,11 @@ def create(store: Store, command: CreateJoinToken) -> Done:
     """Store a join token, delete those past their retention, and return the Unix time at which the new one expires."""
     if command.name in store.join_tokens.records:
         raise Rejection("join_token_exists", field="name", name=command.name)
-    expired = [name for name, known in store.join_tokens.records.items() if known.until_age + RETENTION_MS <= store.age]
+    expired = [
+        name
+        for name, known in store.join_tokens.records.items()
+        if not known.is_reusable and known.until_age + RETENTION_MS <= store.age
+    ]
     if len(store.join_tokens.records) - len(expired) >= MAX_TOKENS:
         raise Rejection("too_many_join_tokens", limit=MAX_TOKENS)
     for name in sorted(expired):
@@ -56,7 +61,7 @@ def revoke(store: Store, command: RevokeJoinToken) -> None:
 def join(store: Store, command: Join) -> Done:
     """Admit a peer with a token, and return its ID and role."""
     token = store.join_tokens.records.get(command.name)
-    if token is None or not compare_digest(token.secret, command.secret):
+    if token is None or token.is_reusable or not compare_digest(token.secret, command.secret):
         raise Rejection("unknown_join_token", field="token")
     # A peer that has missed the answer repeats its request, and is recognized by `joiner`, the hash of its own secret.
     # It gets the same result until `RETENTION_MS` after the token has expired.
@@ -78,5 +83,6 @@ def join(store: Store, command: Join) -> Done:
 def accepts_joins(store: Store, age: int) -> bool:
     """Return whether any token allows a peer to start or resume joining at the given age of the cluster."""
     return any(
-        token.until_age + (RETENTION_MS if token.joined else 0) > age for token in store.join_tokens.records.values()
+        token.is_reusable or token.until_age + (RETENTION_MS if token.joined else 0) > age
+        for token in store.join_tokens.records.values()
     )

@@ -36,6 +36,7 @@ from quorate.consensus.fsm.tasks.failures import recover_lost_attempt
 from quorate.consensus.fsm.workflows.children import end_call
 from quorate.consensus.protocol.commands import (
     CloseSession,
+    ForgetPeer,
     OpenSession,
     PeerDescriptor,
     Rejection,
@@ -336,6 +337,22 @@ def close(store: Store, command: CloseSession) -> None:
     for task in held_by(store, session):
         requeue(store, task, "requeued", coded("peer.left", peer=session.peer))
     _drop_session(store, session, "closed")
+
+
+def forget(store: Store, command: ForgetPeer) -> None:
+    """Delete the records that name a departed temporary peer. `ProposalDedup` deletes its own."""
+    peer = command.peer
+    if peer in store.sessions.records:
+        return
+    store.now.peer_builds = {name: build for name, build in store.now.peer_builds.items() if name != peer}
+    store.now.erased_disks = {name: disk for name, disk in store.now.erased_disks.items() if name != peer}
+    for table in (store.pauses, store.breakers):
+        if ("peer", peer) in table.records:
+            table.drop(("peer", peer))
+    for blob in sorted([blob for blob, record in store.blobs.records.items() if peer in record.holders]):
+        store.blobs.touch(blob)
+        del store.blobs.records[blob].holders[peer]
+        store.output.changed_blobs.append(blob)
 
 
 def expire(store: Store, expiry: Expiry) -> int:

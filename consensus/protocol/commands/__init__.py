@@ -17,6 +17,7 @@ from quorate.consensus.protocol.commands.cluster import (
     ActivateShard,
     CloseSession,
     CreateJoinToken,
+    ForgetPeer,
     Join,
     Limit,
     Limits,
@@ -126,7 +127,7 @@ Command = (
     | Acquire | Release | Withdraw | Proclaim | ForceRelease | RenewClientSessions
     | IdempotentCommand
     | Arrive | Depart | ResolveBarrier | OpenVote | CastVote | CloseVote
-    | CreateJoinToken | RevokeJoinToken | Join
+    | CreateJoinToken | RevokeJoinToken | Join | ForgetPeer
     | Reconcile | ResolveConflict
     | SetRollout | FinishRollout | DeleteRollout
     | ActivateShard | TransferNamespace | RecordOwners | RestoreArchive | PurgeRecords

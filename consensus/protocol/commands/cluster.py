@@ -7,7 +7,7 @@ from typing import Annotated, Literal, Self
 
 import msgspec
 
-from quorate.consensus.protocol.bounds import MAX_MEMBERS, Build, Identifier, Index, PeerName
+from quorate.consensus.protocol.bounds import MAX_MEMBERS, Build, Identifier, Index, PeerName, TemporaryPeerName
 from quorate.consensus.protocol.commands.coordination import Text
 from quorate.consensus.protocol.commands.entry import LogStruct, SessionCommand
 from quorate.scheduling.cron.schedule import DeclaredSchedule
@@ -251,10 +251,17 @@ class CloseSession(SessionCommand, frozen=True, tag="close"):
     """Close a peer's session gracefully. Its attempts are requeued without counting as a peer failure."""
 
 
+class ForgetPeer(LogStruct, frozen=True, tag="forget_peer"):
+    """Delete the records of a temporary peer that has been removed. This has no effect while it has a session."""
+
+    peer: TemporaryPeerName
+
+
 DIGEST_BYTES = 32
 MAX_USES = 64
 MAX_TOKEN_TTL_MS = 30 * 24 * 3_600_000
 
+JoinRole = Literal["voter", "nonvoter", "worker"]
 JoinTokenName = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9]{6,31}\Z")]
 Digest = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
 """The SHA-256 hash of a random 256-bit secret."""
@@ -262,6 +269,8 @@ Digest = Annotated[bytes, msgspec.Meta(min_length=DIGEST_BYTES, max_length=DIGES
 
 class CreateJoinToken(LogStruct, frozen=True, tag="create_join_token"):
     """Create a token that admits up to `uses` peers in the given role for `ttl_ms`.
+
+    A token for workers has neither limit, and `Join` cannot redeem it.
 
     Result: the expiry time in Unix milliseconds. The command is rejected if the name is in use or too many tokens
     exist.
@@ -271,7 +280,7 @@ class CreateJoinToken(LogStruct, frozen=True, tag="create_join_token"):
     secret: Digest
     uses: Annotated[int, msgspec.Meta(ge=1, le=MAX_USES)]
     ttl_ms: Annotated[int, msgspec.Meta(ge=1, le=MAX_TOKEN_TTL_MS)]
-    role: Literal["voter", "nonvoter"]
+    role: JoinRole
     principal: Text = ""
 
 

@@ -4,6 +4,7 @@ Invariants:
 
 - Members of the latest and of the last committed configuration are trusted. A peer that is not a member also trusts the
   peers in its cluster file, except those that it knows were removed.
+- Temporary peers have no connections to each other, and are never guests.
 - A revoked certificate is rejected whatever its handshake claims, and its open connections are closed. Like a removal,
   a revocation applies to peers once it is committed. An uncommitted one may be overwritten by a leader that this peer
   would otherwise refuse to hear from.
@@ -19,7 +20,7 @@ Invariants:
 from collections.abc import Callable, Iterable
 
 from quorate.consensus.protocol.bounds import MAX_MEMBERS
-from quorate.consensus.protocol.members import RaftConfig
+from quorate.consensus.protocol.members import RaftConfig, is_temporary
 from quorate.consensus.protocol.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -136,6 +137,8 @@ class Contacts:
         if not self._roster.config.index:
             self.committed = self._roster.config  # The bootstrap configuration needs no commit.
         known = {*self._roster.config.members, *self.committed.members}
+        if is_temporary(self._roster.me):
+            known = {*self._roster.config.permanent, *self.committed.permanent}
         if not self._is_member:
             known |= {peer for peer in self._listed if not self._was_removed(peer)}
         known.discard(self._roster.me)
@@ -179,12 +182,14 @@ class Contacts:
             return None
         if self._was_removed(peer):
             return removed
+        if is_temporary(peer):
+            return f"the worker {peer!r} is not a member of this cluster"
         if not self._is_member:
             return f"{peer!r} is not listed in this peer's cluster file"
         return f"{peer!r} is not a member of this cluster; to add it, run: quorate member add {peer}"
 
     def _may_be_guest(self, hello: Hello) -> bool:
-        if not hello.bootstrap_id or (self._is_member and not self._is_ahead(hello.config)):
+        if not hello.bootstrap_id or is_temporary(hello.peer) or (self._is_member and not self._is_ahead(hello.config)):
             return False
         if hello.peer in self._guests:
             return True

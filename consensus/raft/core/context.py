@@ -105,7 +105,8 @@ class RaftCore(RaftState):
         return peer == self.me or peer in self.wire.connected
 
     def unreachable_members(self) -> tuple[PeerId, ...]:
-        return tuple([peer for peer in self.config.members if not self.is_reachable(peer)])
+        """Return the permanent members to which this peer has no connection. Temporary ones may leave at any time."""
+        return tuple([peer for peer in self.config.permanent if not self.is_reachable(peer)])
 
     def connected_peers(self) -> list[PeerId]:
         return sorted(self.wire.connected)

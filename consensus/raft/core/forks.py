@@ -88,6 +88,11 @@ class ForkDetector:
             "earlier copy; see `quorate docs operations/restarts`"
         )
 
+    def forget(self, peer: PeerId) -> None:
+        self._compared.pop(peer, None)
+        self._committed.pop(peer, None)
+        self._forked.discard(peer)
+
     def contradict(self, opponents: str) -> None:
         """Take this peer out of service."""
         reason = (

@@ -29,6 +29,7 @@ from pysyncobj.config import SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.messages import AppendEntries, RequestVote
 from quorate.consensus.protocol.ports import Clock, Entropy, PeerId
 from quorate.consensus.raft.core.log import RaftLog
@@ -267,6 +268,8 @@ class Engine:
             kept = {peer: indexes.get(peer, initial) for peer in followers}
             indexes.clear()
             indexes.update(kept)
+        for peer in [peer for peer in self.response_times if is_temporary(peer) and peer not in followers]:
+            del self.response_times[peer]
 
     # --- role
 

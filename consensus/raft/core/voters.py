@@ -88,6 +88,11 @@ class VoterEligibility:
         self._recompute()
         return None
 
+    def forget(self, peer: PeerId) -> None:
+        """Delete what the handshakes of a peer that cannot vote have reported."""
+        self.identities.pop(peer, None)
+        self.addresses.pop(peer, None)
+
     def update_address(self, hello: Hello) -> bool:
         """Record the sender's address and return whether it changed."""
         before = self.addresses.get(hello.peer, "")

@@ -39,7 +39,7 @@ from quorate.api.cluster import (
 from quorate.api.endpoint import BINARY
 from quorate.consensus.admin.backup import TIMED_OUT, BackupStream
 from quorate.consensus.protocol.commands import Pause, Refused, StartErasure
-from quorate.consensus.protocol.members import ConfChange
+from quorate.consensus.protocol.members import ConfChange, is_temporary
 from quorate.conversion.blobs import BlobId
 from quorate.node.admission.errors import ProblemError, not_found
 from quorate.node.http.request import HttpRequest
@@ -65,6 +65,10 @@ async def add_member(service: HttpService, request: HttpRequest, body: MemberReq
 
 @route(api.REMOVE_MEMBER)
 async def remove_member(service: HttpService, request: HttpRequest) -> MemberChangeInfo:
+    if is_temporary(request.path_param):
+        advice = "stop it instead, or revoke its join token; the cluster removes an absent worker by itself"
+        service.require_member(request.path_param, "id")
+        raise ProblemError(409, "temporary_peer", f"a worker would join again after its removal; {advice}", field="id")
     if not re.match(PEER_ID_PATTERN, request.path_param):
         raise not_found("id", f"peer {request.path_param[:40]!r} not found")
     await service.gateway.prevent_rejoin({request.path_param}, request.timeout_s())

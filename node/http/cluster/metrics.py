@@ -33,7 +33,7 @@ from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.store.task_indexes import PARKED_REASONS
 from quorate.consensus.protocol.events import OccurrenceEvent, TaskEvent
 from quorate.consensus.replica.reactor import IndexedEvent
-from quorate.consensus.status import PeerStatus
+from quorate.consensus.status import PeerStatus, ReadinessCheck
 from quorate.node.http.connection_limits import ConnectionLimiter
 from quorate.node.http.monitoring import retention
 from quorate.node.http.monitoring.monitor import describe_clock_problem
@@ -91,6 +91,13 @@ def build_counter(name: str, description: str, label: str, values: Mapping[Any, 
     return family
 
 
+def collect_identity(cluster: str, peer: str, role: str, checks: Mapping[str, ReadinessCheck]) -> Iterator[Metric]:
+    description = "Always 1; the labels give this peer's cluster, ID and role"
+    yield build_gauge("quorate_peer_info", description, ["cluster", "peer", "role"], {(cluster, peer, role): 1})
+    description = "Result of each readiness check: 1 if it passes, 0 if it fails"
+    yield build_gauge("quorate_check", description, ["check"], {name: check.ok for name, check in checks.items()})
+
+
 def _find_declared_queue(handler: HandlerRecord) -> str:
     return (handler.declared and handler.declared.queue) or DEFAULT_QUEUE
 
@@ -115,14 +122,15 @@ class TaskMetrics(_RecordedMetrics):
 
     A task can finish without an attempt, or because its peer failed, so every peer counts all finished tasks, and all
     occurrences of schedules. Read these metrics from one peer instead of summing them.
-    The events also feed `statistics`, which counts replayed events too.
+    The events also feed `statistics`, which counts replayed events too. A temporary peer has none, and reports only its
+    own attempts.
     """
 
     def __init__(
         self,
         peer_id: str,
         machine: Callable[[], StateMachine],
-        statistics: TaskStatistics,
+        statistics: TaskStatistics | None,
         started_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """Ignore the events that a restarted peer replays from the log.
@@ -149,14 +157,15 @@ class TaskMetrics(_RecordedMetrics):
     def on_events(self, events: Sequence[IndexedEvent]) -> None:
         """Count the events of one log entry. They share a timestamp."""
         since_stamp = 0 if self._started_ms is None else self._started_ms() << 16
-        if not events:
+        if not events and self._statistics is not None:
             self._statistics.reset()
         task_events = [event for _, _, event in events if type(event) is TaskEvent]
         for _, _, event in events if len(task_events) < len(events) else ():
             if type(event) is OccurrenceEvent and event.stamp >= since_stamp:
                 self._occurrences[event.kind] += event.count
         if task_events:
-            self._statistics.observe(task_events)
+            if self._statistics is not None:
+                self._statistics.observe(task_events)
             if task_events[0].stamp >= since_stamp:
                 self._started_ms = None
                 self._count(task_events)
@@ -221,6 +230,8 @@ class TaskMetrics(_RecordedMetrics):
         yield from super().collect()
         description = "Failed attempts on this peer, by error type"
         yield build_counter("quorate_task_failures", description, "type", self._failures)
+        if self._statistics is None:
+            return
         description = "Finished tasks by final state; every peer counts all of them"
         yield build_counter("quorate_tasks_finished", description, "state", self._finished)
         description = "Schedule occurrences by outcome; every peer counts all of them"
@@ -278,12 +289,7 @@ class PeerCollector(Collector):
             yield GaugeMetricFamily(name, description, value)
         description = "Requests rejected with 429 by admission control"
         yield build_counter("quorate_overload_rejections", description, "cause", self.service.admission.rejections)
-        description = "Always 1; the labels give this peer's cluster, ID and role"
-        identity = (status.cluster, status.peer, status.role)
-        yield build_gauge("quorate_peer_info", description, ["cluster", "peer", "role"], {identity: 1})
-        checks = {name: check.ok for name, check in status.checks.items()}
-        description = "Result of each readiness check: 1 if it passes, 0 if it fails"
-        yield build_gauge("quorate_check", description, ["check"], checks)
+        yield from collect_identity(status.cluster, status.peer, status.role, status.checks)
         yield self._tickets()
         yield self._breakers()
         yield from self._blocked_tasks()

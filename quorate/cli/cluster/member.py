@@ -20,19 +20,26 @@ def join_token() -> None:
     """Manage the tokens that let new peers join."""
 
 
-@join_token.command(epilog=examples("member join-token create --voter --ttl 600"))
-@click.option("--uses", type=click.IntRange(1, 64), default=1, help="Number of peers that can join with the token.")
-@click.option("--ttl", type=Seconds(1, 2_592_000), default=3_600.0, help="Time until the token expires.")
+@join_token.command(epilog=examples("member join-token create --voter --ttl 600", "member join-token create --worker"))
+@click.option("--uses", type=click.IntRange(1, 64), help="Number of peers that can join with the token (default: 1).")
+@click.option("--ttl", type=Seconds(1, 2_592_000), help="Time until the token expires (default: 3600).")
 @click.option("--voter", is_flag=True, help="Add the joining peers as voters instead of non-voting members.")
-def create(connection: CliConnection, uses: int, ttl: float, voter: bool) -> None:
+@click.option("--worker", is_flag=True, help="Create a token that any number of workers can use until it is revoked.")
+def create(connection: CliConnection, uses: int | None, ttl: float | None, voter: bool, worker: bool) -> None:
     """Create a join token and print the command that uses it.
 
-    The token is shown only once.
+    With --worker, only the token is printed, for `quorate worker`. The token is shown only once.
     """
+    if worker and (voter or uses is not None or ttl is not None):
+        raise click.UsageError("--worker cannot be combined with --voter, --uses or --ttl.")
     role: MemberRole = "voter" if voter else "nonvoter"
-    created = connection.client().operations.create_join_token(uses=uses, ttl=ttl, role=role)
+    created = connection.client().operations.create_join_token(uses=uses, ttl=ttl, role="worker" if worker else role)
     if connection.output.is_json:
         connection.output.record(created)
+        return
+    if worker:
+        click.echo(created.token)
+        warn(f"To revoke this token, run: quorate member join-token revoke {created.id}")
         return
     click.echo(f"quorate peer --join {created.url} --token {created.token}")
     if created.url.startswith("https:") and not created.issues_certificates:
@@ -52,7 +59,8 @@ def list_tokens(connection: CliConnection) -> None:
 def revoke(connection: CliConnection, token_id: str) -> None:
     """Revoke a join token.
 
-    Peers that have already joined remain members.
+    The workers that use it are disconnected and exit, and their tasks run again elsewhere. Other peers that have joined
+    with it remain members.
     """
     connection.client().operations.revoke_join_token(token_id)
     connection.output.record({"id": token_id, "revoked": True})
@@ -83,7 +91,7 @@ def list_members(connection: CliConnection) -> None:
     peers = [{**peer, "leads": peer["id"] == cluster["leader"]} for peer in cluster["peers"]]
     connection.output.rows(MEMBER_COLUMNS, peers)
     for peer in peers:
-        if peer.get("state") == "offline" and not connection.output.is_json:
+        if peer.get("state") == "offline" and peer["role"] != "worker" and not connection.output.is_json:
             warn(f"{peer['id']} is offline. Start it, or remove it with: quorate member remove {peer['id']}")
 
 

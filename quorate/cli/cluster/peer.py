@@ -10,7 +10,7 @@ from click.core import ParameterSource
 
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
-from quorate.cli.common.options import DIRECTORY, EXISTING_FILE, parse_pairs
+from quorate.cli.common.options import DIRECTORY, EXISTING_FILE, parse_pairs, with_options
 from quorate.cli.common.output import warn
 from quorate.platforms import require_posix
 from quorate.platforms.systemd import writes_to_journal
@@ -23,6 +23,17 @@ JOIN_OPTIONS = {"directory": "--dir", "requested_id": "--id", "raft": "--raft", 
 JOIN_TOKEN_VARIABLE = "QUORATE_JOIN_TOKEN"
 JOIN_TIMEOUT_S = 60.0
 """Seconds for which a new peer retries its join request."""
+LOG_OPTIONS = (
+    click.option(
+        "--log-format", type=click.Choice(["text", "json"]), default="text", help="Log format (default: text)."
+    ),
+    click.option(
+        "--log-level",
+        type=click.Choice(["debug", "info", "warning", "error"]),
+        default="info",
+        help="Lowest level to log, unless the handler modules configure logging themselves (default: info).",
+    ),
+)
 
 
 @click.command(
@@ -77,13 +88,7 @@ JOIN_TIMEOUT_S = 60.0
     help="On the first start, form the cluster as soon as a majority of its peers is up, instead of all of them. A new "
     "or recovered shard also does not wait for unreachable shards.",
 )
-@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Log format (default: text).")
-@click.option(
-    "--log-level",
-    type=click.Choice(["debug", "info", "warning", "error"]),
-    default="info",
-    help="Lowest level to log, unless the handler modules configure logging themselves (default: info).",
-)
+@with_options(LOG_OPTIONS)
 def peer(file: Path | None, peer_id: str | None, address: str | None, **options: Any) -> int:
     """Run one peer, alone or as a member of a cluster.
 

@@ -294,19 +294,24 @@ class AsyncOperations(AsyncResource):
                 await self._backend.call(partial(write, chunk))
 
     async def create_join_token(
-        self, *, uses: int = 1, ttl: Duration = 3600.0, role: MemberRole = "nonvoter"
+        self,
+        *,
+        uses: int | None = None,
+        ttl: Duration | None = None,
+        role: Literal["voter", "nonvoter", "worker"] = "nonvoter",
     ) -> NewJoinTokenInfo:
         """Create a token with which new peers can join the cluster.
 
         Args:
-            uses: Number of peers that may join with the token.
-            ttl: Lifetime of the token, in seconds.
-            role: Role of the joining peers.
+            uses: Number of peers that may join with the token. The default is 1.
+            ttl: Lifetime of the token, in seconds. The default is one hour.
+            role: Role of the joining peers. A token for workers takes neither `uses` nor `ttl`, and is valid until it
+                is revoked.
 
         Returns:
             The token, whose secret cannot be retrieved again.
         """
-        body = JoinTokenRequest(uses, to_seconds(ttl), role)
+        body = JoinTokenRequest(uses, None if ttl is None else to_seconds(ttl), role)
         return await self._transport.call(credentials_api.CREATE_JOIN_TOKEN, body=body)
 
     async def join_tokens(self) -> Sequence[JoinTokenInfo]:
@@ -314,7 +319,7 @@ class AsyncOperations(AsyncResource):
         return (await self._transport.call(credentials_api.LIST_JOIN_TOKENS)).tokens
 
     async def revoke_join_token(self, token_id: str) -> None:
-        """Revoke a join token. Peers that have already joined remain members.
+        """Revoke a join token. Its workers are disconnected, but other peers that have joined remain members.
 
         Args:
             token_id: ID of the token.
