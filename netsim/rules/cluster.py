@@ -43,6 +43,12 @@ class Proposals(Rule):
         self.require(is_right, "operation {} of peer {} has the wrong outcome {}", op.number, op.peer, outcome)
         return outcome
 
+    @contract(c.ForgetPeer)
+    def forget(self, command: c.ForgetPeer) -> Contract:
+        yield {}
+        if command.peer not in self.model.sessions:
+            self._proposers.pop(command.peer, None)
+
 
 def _iter_namespaces(part: object) -> Iterator[str]:
     """Yield the namespaces in which a command or a side effect can create data."""
@@ -179,7 +185,11 @@ class Administration(Rule):
     @contract(c.CreateJoinToken)
     def create_token(self, command: c.CreateJoinToken) -> Contract:
         tokens, age = self.model.machine.join_tokens, self.model.store.age
-        kept = {name for name, token in tokens.items() if token.until_age + join_tokens.RETENTION_MS > age}
+        kept = {
+            name
+            for name, token in tokens.items()
+            if token.role == "worker" or token.until_age + join_tokens.RETENTION_MS > age
+        }
         yield {"join_token_exists": command.name in tokens, "too_many_join_tokens": len(kept) >= join_tokens.MAX_TOKENS}
         is_right = tokens.keys() == kept | {command.name} and tokens[command.name].until_age == age + command.ttl_ms
         self.require(is_right, "the join tokens must be {} and the new one", kept)
@@ -197,7 +207,7 @@ class Administration(Rule):
     def join(self, command: c.Join) -> Contract:
         machine, age = self.model.machine, self.model.store.age
         token = machine.join_tokens.get(command.name)
-        if token is None or token.secret != command.secret:
+        if token is None or token.role == "worker" or token.secret != command.secret:
             yield {"unknown_join_token": True}
             return
         is_retained = token.until_age + join_tokens.RETENTION_MS > age

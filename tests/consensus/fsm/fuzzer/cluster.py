@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from quorate.consensus.protocol import commands as c
+from quorate.consensus.protocol.commands.cluster import JoinRole
 from quorate.consensus.protocol.levels import NEWEST, OLDEST
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.effects import IncrementValue
@@ -13,6 +14,8 @@ from tests.consensus.fsm.harness import encode
 
 SHARDS, ROLLOUTS, BREAKERS = 0.15, 0.2, 0.2
 """The shares of the seeds."""
+DEPARTED = "late.aaaaaaaa"
+"""A temporary peer that has no session."""
 VERSIONS = ("1", "2", "3")
 NAMESPACES = ("default", "tenant", "tenant", "other")
 
@@ -91,8 +94,9 @@ def administer(fuzzer: Fuzzer) -> None:
     rng, name, peer = fuzzer.rng, f"token{fuzzer.rng.randrange(3)}", fuzzer.rng.choice("adef")
     secret = rng.choice((b"s",) * 9 + (b"t",)) * 32
     index = max(0, fuzzer.machine.erasure_index - (rng.random() < 0.2))
+    role: JoinRole = "worker" if name == "token2" else "voter"
     commands: list[c.Command] = [
-        *[c.CreateJoinToken(name, secret, rng.randint(1, 2), rng.choice((900, 60_000)), "voter")] * 2,
+        *[c.CreateJoinToken(name, secret, rng.randint(1, 2), rng.choice((900, 60_000)), role)] * 2,
         *[c.Join(name, secret, rng.choice((b"j", b"k", b"l")) * 32, peer)] * 5,
         c.RevokeJoinToken(name, rng.choice(("", peer, peer))),
         c.RaiseLevel(rng.randint(OLDEST, NEWEST)),
@@ -106,13 +110,15 @@ def administer(fuzzer: Fuzzer) -> None:
 @action(0.1, 6)
 def propose_out_of_order(fuzzer: Fuzzer) -> None:
     """Act as a proposer that has several unanswered operations, repeats some of them, and restarts."""
-    rng, peer = fuzzer.rng, fuzzer.rng.choice(("slow", "slow", "slow", "late"))
-    known = fuzzer.machine._store.proposers.records.get(peer)
+    rng, peer = fuzzer.rng, fuzzer.rng.choice(("slow", "slow", "slow", DEPARTED))
+    known = fuzzer.machine.proposers.get(peer)
     for _ in range(rng.randint(1, 3)):
         incarnation = max(1, (known.incarnation if known else 0) + rng.choice((0,) * 8 + (-1, 1)))
         floor = max(1, (known.floor if known else 0) + rng.choice((-2, -1, 0, 0, 0, 1, 2)))
         command = c.ChangeValue(IncrementValue("default", "operations", 1))
         fuzzer.entry.ops.append(c.Op(peer, incarnation, floor + rng.randrange(4), floor, encode(command)))
+    if peer == DEPARTED and known and known.floor % 2:
+        fuzzer.propose(c.ForgetPeer(peer))
 
 
 def list_repairs(fuzzer: Fuzzer) -> list[c.Command]:

@@ -124,3 +124,15 @@ def test_token_count_is_limited_and_expired_tokens_are_dropped() -> None:
     create_token(log)
     assert list(log.machine.join_tokens) == ["monday"]
     check_invariants(log.machine)
+
+
+def test_token_for_workers_never_expires_and_admits_no_other_peer() -> None:
+    log = LogHarness()
+    log.done(CreateJoinToken("workers", secret("workers"), 1, HOUR_MS, "worker"))
+    log.rejected(join_command("first", "d", "workers"), "unknown_join_token", "token")
+    log.wait(HOUR_MS + 2 * RETENTION_MS)
+    assert log.machine.accepts_joins(log.machine.age)
+    create_token(log)  # This deletes the expired tokens.
+    assert "workers" in log.machine.join_tokens
+    log.done(RevokeJoinToken("workers"))
+    assert "workers" not in log.machine.join_tokens
