@@ -399,7 +399,7 @@ STABLE_FEATURES: dict[str, list[Feature]] = {
     "The test tools: the test modes, the pytest fixture and journal replay.": [journal_replay],
     "The Django and SQLAlchemy integrations.": [transactional_submissions],
     "Flask and FastAPI applications with a standalone peer.": [flask_and_fastapi],
-    "Operating one cluster or a lone peer, including access control, backups, upgrades and metrics.": [
+    "Operating one cluster or a lone peer, including workers, access control, backups, upgrades and metrics.": [
         access_control_and_metrics
     ],
 }
