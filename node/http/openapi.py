@@ -44,6 +44,7 @@ _HEADERS: Final = {
         maxLength=200,
     ),
     "Prefer": _header("`wait=30` waits up to 30 seconds for completion (RFC 7240)."),
+    "Quorate-Join-Token": _header("A join token for workers."),
     "Quorate-Timeout": _header(
         "Request timeout in seconds. Defaults to 10 plus the time that the request asks to wait for completion.",
         type="number",

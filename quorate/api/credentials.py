@@ -138,7 +138,7 @@ class JoinInfo(msgspec.Struct):
     bundle: JoinBundleInfo
 
 
-class WorkerJoinRequest(msgspec.Struct, forbid_unknown_fields=True):
+class WorkerJoinRequest(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """A worker's request for the settings of the cluster.
 
     Attributes:

@@ -13,7 +13,7 @@ def measure(text: str) -> str:
 
 @quorate.task("forward")
 def forward(key: str) -> None:
-    quorate.current().submit({"handler": "measure", "args": {"text": key}, "key": key})
+    measure.options(key=key).submit(key)
 
 
 @quorate.workflow("double")
