@@ -43,7 +43,7 @@ from quorate.consensus.fsm.snapshot import LOAD_ERRORS, CorruptStateError, Incre
 from quorate.consensus.fsm.store import capacity
 from quorate.consensus.fsm.store.store import ApplyResult, Store
 from quorate.consensus.fsm.tasks import endings, leases
-from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason
+from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason, count_runnable
 from quorate.consensus.fsm.tasks.retries import plan_retry
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
 from quorate.consensus.fsm.tasks.submit import start_next_runs
@@ -136,6 +136,7 @@ class StateMachine:
         self.peer_eligibility = partial(peer_eligibility, store, router)
         self.blocking_reason = partial(cluster_blocking_reason, store, router)
         self.count_by_blocking_reason = partial(count_by_blocking_reason, store, self.blocking_reason)
+        self.count_runnable = partial(count_runnable, store)
         self._publish()  # Copy the store's counters, such as `index` and `term`, into attributes.
 
     def apply(self, index: int, term: int, entry: bytes) -> ApplyResult:

@@ -82,3 +82,23 @@ def count_by_blocking_reason(store: Store, reason_of: Callable[[Task], str]) -> 
         counts.adjust(reason_of(store.by_seq[seq]), count)
     counts.adjust("throttled", store.throttle_index.waiting())
     return dict(sorted(counts.items()))
+
+
+def count_runnable(store: Store) -> dict[tuple[str, str], int]:
+    """Count by namespace and queue the running tasks, and the ready ones that lack nothing but a peer."""
+    counts: Counts[tuple[str, str]] = Counts()
+    admitted: Counts[str] = Counts()
+    for seq, count in store.ready.class_heads():
+        task = store.by_seq[seq]
+        if class_blocking_reason(store, task, None) in ("", capacity.NO_SUITABLE_PEER, capacity.NO_FREE_PEER):
+            namespace = store.namespaces.records.get(task.namespace)
+            startable = count
+            if namespace is not None and namespace.running:  # More peers could not exceed the namespace's quota.
+                room = namespace.running - store.attempts_in(task.namespace) - admitted.get(task.namespace, 0)
+                startable = min(count, room)
+            admitted.adjust(task.namespace, startable)
+            counts.adjust((task.namespace, task.queue), startable)
+    for tasks in store.running.values():
+        for task in tasks.values():
+            counts.adjust((task.namespace, task.queue), 1)
+    return dict(counts)

@@ -280,6 +280,8 @@ class PeerCollector(Collector):
     _named_queues: list[str] = field(default_factory=list)
     """The queues that had series of their own in the last scrape."""
     _has_other_queues: bool = False
+    _runnable_queues: list[tuple[str, str]] = field(default_factory=list)
+    """The namespaces and queues that had series of `quorate_runnable_tasks` in the last scrape."""
 
     def collect(self) -> Iterator[Metric]:
         status = self.service.peer.status()
@@ -296,6 +298,7 @@ class PeerCollector(Collector):
         yield from self._retention()
         yield from self._peers()
         yield from self._queues()
+        yield self._runnable_tasks()
 
     def _counters(self) -> Iterator[Reading]:
         limiter = self.limiter
@@ -387,6 +390,19 @@ class PeerCollector(Collector):
             "Time for which the oldest ready task of each queue has waited to start; a lower bound in a large backlog"
         )
         yield build_gauge("quorate_oldest_ready_task_seconds", description, ["queue"], waits_s)
+
+    def _runnable_tasks(self) -> Metric:
+        machine = self.service.peer.machine
+        declared = sorted({DEFAULT_QUEUE, *map(_find_declared_queue, machine.handlers.values())})
+        used = machine.queues.addresses(None, ("", ""), MAX_QUEUES)
+        idle = [*[(DEFAULT_NAMESPACE, queue) for queue in declared], *used, *self._runnable_queues]
+        counts = dict.fromkeys(idle, 0) | machine.count_runnable()
+        self._runnable_queues = nlargest(MAX_QUEUES, counts, key=counts.__getitem__)
+        values = {address: counts.pop(address) for address in self._runnable_queues}
+        if counts:
+            values[OTHER, OTHER] = values.get((OTHER, OTHER), 0) + sum(counts.values())
+        description = "Tasks that are running or that a further worker could start; every peer counts all of them"
+        return build_gauge("quorate_runnable_tasks", description, ["namespace", "queue"], values)
 
     def _list_known_queues(self) -> list[str]:
         """List the queues that handlers declare, that have settings or that have recently been used."""

@@ -4,10 +4,12 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.parser import text_string_to_metric_families
 
 from quorate.consensus.fsm.records.core import HandlerRecord
+from quorate.consensus.protocol.commands import Pause, SetNamespace
 from quorate.node.http.cluster.metrics import MAX_ERROR_TYPES, MAX_QUEUES, MAX_SERIES, OTHER, TaskMetrics
 from quorate.node.http.monitoring.statistics import TaskStatistics
 from quorate.scheduling.model.breaker import BreakerRule
 from quorate.scheduling.model.declaration import Declaration
+from quorate.scheduling.model.options import TaskOptions, Throttle
 from tests.node.http.conftest import Site
 from tests.node.http.fake_peer import ME, FakePeer
 
@@ -137,3 +139,36 @@ async def test_metric_label_cardinality_is_bounded() -> None:
     ran = [s for s in families["quorate_task_run_seconds"].samples if s.name.endswith("_count")]
     assert len(ran) == MAX_SERIES + 1
     assert {s.labels["queue"]: s.value for s in ran}[OTHER] == 50
+
+
+async def scrape_runnable(site: Site) -> dict[str, float]:
+    async with site.http.get("/metrics") as response:
+        families = text_string_to_metric_families(await response.text())
+    samples = next(family.samples for family in families if family.name == "quorate_runnable_tasks")
+    return {"{namespace}/{queue}".format(**sample.labels): sample.value for sample in samples}
+
+
+async def test_runnable_tasks_are_those_that_run_or_lack_only_a_worker(site: Site) -> None:
+    peer = site.peer
+    assert await scrape_runnable(site) == {"default/default": 0}
+    running = peer.put()
+    peer.start(running)
+    peer.put(handler="shop.no_worker")
+    peer.put(held=True)
+    peer.put(after=(running,))
+    peer.put(not_before_ms=peer.wall_ms() + 3_600_000)
+    peer._apply(Pause("queue", "default/paused"))
+    peer._apply(SetNamespace("limited", running=2))
+    for _ in range(3):
+        peer.put(queue="paused")
+        peer.put(queue="throttled", options=TaskOptions(throttle=Throttle("one", running=1)))
+        peer.put(namespace="limited")
+    expected = {"default/default": 2, "default/paused": 0, "default/throttled": 1, "limited/default": 2}
+    assert await scrape_runnable(site) == expected
+
+
+async def test_runnable_tasks_of_the_smallest_queues_are_combined(site: Site) -> None:
+    for n in range(MAX_QUEUES + 20):
+        site.peer.put(queue=f"q{n}")
+    counts = await scrape_runnable(site)
+    assert (len(counts), counts["other/other"]) == (MAX_QUEUES + 1, 20)
