@@ -350,7 +350,7 @@ class Peer:
     def describe(self, info: PeerDescriptor) -> None:
         """Set or update the address, handlers and resources that this peer advertises.
 
-        The declarations must be complete, because the peer withdraws every schedule that they do not contain.
+        The declarations must be complete, because they replace the earlier ones of the peer's application.
         """
         defaults = self.settings.task_defaults
         shard_map = self.settings.shard_map

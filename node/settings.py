@@ -4,6 +4,7 @@ Invariant: a component receives whole sections, so a new key needs no change her
 """
 
 import math
+import os
 import ssl
 from collections.abc import Callable, Mapping
 from importlib.metadata import version
@@ -13,13 +14,14 @@ from msgspec.structs import asdict
 
 from quorate.api.shards import ShardPeerInfo
 from quorate.consensus.protocol.commands import MAX_SLOTS, PeerDescriptor
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.node.admin.join_bundle import JoinBundleIssuer
 from quorate.node.config import ClusterConfig, ConfigError
 from quorate.node.config.model import PrincipalConfig
 from quorate.node.disk import blobs
 from quorate.node.handlers.effects import StagingSettings
-from quorate.node.handlers.registry import HandlerManifest
+from quorate.node.handlers.registry import DJANGO_MODULE, HandlerManifest
 from quorate.node.http import HttpLimits, HttpSettings
 from quorate.node.http.settings import UNSHARDED, ShardSettings
 from quorate.node.security.authorization import PERMISSIONS, Permissions
@@ -115,7 +117,15 @@ def peer_descriptor(
         threads=threads,
         async_slots=async_slots,
         versions=manifest.versions(),
+        has_application=bool(config.modules) or not all(name.startswith("builtin.") for name in manifest.names()),
+        application=_name_application(config.modules) if is_temporary(peer.id) else "",
     )
+
+
+def _name_application(modules: tuple[str, ...]) -> str:
+    """Name an application after its modules. All Django projects have the same module, but their own settings."""
+    django_project = os.environ.get("DJANGO_SETTINGS_MODULE", DJANGO_MODULE)
+    return " ".join(sorted({django_project if module == DJANGO_MODULE else module for module in modules}))
 
 
 def http_settings(

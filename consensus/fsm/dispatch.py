@@ -23,6 +23,7 @@ from quorate.consensus.fsm.tasks import (
     claims,
     journal_appends,
     leases,
+    releases,
     retries,
     schedules,
     staging,
@@ -130,7 +131,7 @@ def _apply(store: Store, command: Command) -> Done:
     result = APPLY[kind](store, command)
     if kind in CHANGES_OWNERS:
         # This shard may have gained namespaces, whose declared schedules it could not create before.
-        schedules.declare_withheld(store)
+        releases.settle(store)
     return result or DONE
 
 
@@ -181,7 +182,7 @@ APPLY: dict[type, Callable[[Store, Any], Done | None]] = {
     commands.ResumeSchedule: schedules.resume_schedule,
     commands.FireSchedule: schedules.fire,
     commands.TriggerSchedule: schedules.trigger,
-    commands.ExpireDeclarations: schedules.expire,
+    commands.ExpireDeclarations: releases.expire,
     commands.OpenClientSession: sessions.open_session,
     commands.RenewClientSessions: sessions.renew_sessions,
     commands.CloseClientSession: sessions.close_session,

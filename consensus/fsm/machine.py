@@ -44,6 +44,7 @@ from quorate.consensus.fsm.store import capacity
 from quorate.consensus.fsm.store.store import ApplyResult, Store
 from quorate.consensus.fsm.tasks import endings, leases
 from quorate.consensus.fsm.tasks.eligibility import class_blocking_reason, count_by_blocking_reason, count_runnable
+from quorate.consensus.fsm.tasks.releases import list_departed
 from quorate.consensus.fsm.tasks.retries import plan_retry
 from quorate.consensus.fsm.tasks.schedules import ScheduleQueries, reset_next_occurrences
 from quorate.consensus.fsm.tasks.submit import start_next_runs
@@ -93,6 +94,7 @@ class StateMachine:
         self.history_shares = store.history.shares.records
         self.recent_records = store.history.recent_records.records
         self.schedules = ScheduleQueries(store)
+        self.list_departed_releases = partial(list_departed, store)
         self.kv = kv.KvQueries(store)
         self.workflows = WorkflowQueries(store)
         self.holds = HoldQueries(store)

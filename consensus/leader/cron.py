@@ -8,7 +8,7 @@ Invariants:
   proposals would be resent to the next leader, which would commit times computed from the wrong clock.
 - There is at most one proposal in flight per schedule, and at most `MAX_IN_FLIGHT` in total.
 - If the next occurrence cannot be computed, the schedule records the problem and stalls until a leader can compute it.
-- The declarations of a peer expire only after this leader has seen it offline for `DECLARATION_GRACE_S`.
+- The declarations of a release expire only after this leader has seen it without workers for `DECLARATION_GRACE_S`.
 """
 
 from collections.abc import Callable
@@ -33,8 +33,9 @@ MAX_BACKOFF_S = 60.0
 """The upper bound of the backoff, which doubles after each rejection."""
 STALLED_RETRY_S = 10.0
 """The interval for retrying stalled schedules, such as those with an unknown time zone."""
-DECLARATION_GRACE_S = 60.0
-"""How long a peer can be offline before its outdated schedule declarations expire. A restart takes less time."""
+DECLARATION_GRACE_S = 5.0
+"""How long a release stays in effect without workers, so that those that stop or rejoin together change nothing."""
+DECLARATION_POLL_S = 1.0
 MAX_LISTED_MISSED = 100
 POLL_S = 0.25
 """The polling interval while a schedule is backing off or the leader cannot rely on its wall clock."""
@@ -53,8 +54,9 @@ class CronScheduler:
         """The schedules that have an unanswered proposal."""
         self._backoffs: dict[ScheduleKey, tuple[float, float]] = {}
         """For each schedule whose last proposal was rejected, the time of the next retry and the current delay."""
-        self._offline_since: dict[tuple[int, str], float] = {}
-        """When this leader first saw each peer offline that has expirable declarations, by Raft term and peer ID."""
+        self._departed_since: dict[tuple[int, int], float] = {}
+        """When this leader first saw each release without peers, by Raft term and number of the release."""
+        self._check_releases_at = 0.0
         self._poll_at = 0.0
         self._retry_stalled_at = 0.0
         self._now = 0.0
@@ -69,7 +71,7 @@ class CronScheduler:
         if now >= self._retry_stalled_at:
             self._retry_stalled_at = now + STALLED_RETRY_S
             self._compute_next(schedules.stalled(), now)
-            self._expire_declarations(now)
+        self._expire_declarations(now)
         if schedules.uncomputed and now >= self._poll_at:
             self._compute_next([schedules.records[address] for address in sorted(schedules.uncomputed)], now)
         due_ms = self._replica.machine.schedules.next_ms()
@@ -169,21 +171,15 @@ class CronScheduler:
             return None
 
     def _expire_declarations(self, now: float) -> None:
-        """Drop the declarations of peers that were removed from the cluster, or that missed a schedule's removal."""
-        machine = self._replica.machine
-        raft = self._replica.raft
-        members = raft.config.members
-        offline = {
-            (raft.term, source.peer)
-            for schedule in machine.schedules.records.values()
-            for source in schedule.sources
-            if source.peer not in machine.sessions
-            and schedule.can_expire(source.peer, is_member=source.peer in members)
-        }
-        self._offline_since = {key: self._offline_since.get(key, now) for key in sorted(offline)}
-        for (_, peer), since in self._offline_since.items():
-            if now - since >= DECLARATION_GRACE_S:
-                self._replica.propose(ExpireDeclarations(peer, peer in members), now + PROPOSAL_TIMEOUT_S, ignore)
+        """Let older releases take over once the workers of a newer one have stayed away."""
+        if now < self._check_releases_at:  # This needs no timer, because the peers' keepalives wake the leader.
+            return
+        self._check_releases_at = now + DECLARATION_POLL_S
+        departed = [(self._replica.raft.term, each.number) for each in self._replica.machine.list_departed_releases()]
+        self._departed_since = {key: self._departed_since.get(key, now) for key in departed}
+        if departed and now - max(self._departed_since.values()) >= DECLARATION_GRACE_S:
+            self._departed_since = {}
+            self._replica.propose(ExpireDeclarations(), now + PROPOSAL_TIMEOUT_S, ignore)
 
     def _build_command(self, schedule: ScheduleRecord, now_ms: int) -> FireSchedule:
         spec = schedule.spec

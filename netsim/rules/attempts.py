@@ -3,7 +3,8 @@
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.sort_keys import effective_priority
-from quorate.consensus.fsm.tasks import leases
+from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.tasks import leases, releases
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import Event, SessionEvent
@@ -29,6 +30,7 @@ from quorate.scheduling.model import journal as j
 from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.effects import EXCEEDED_LIMITS, CustomEvent
 from quorate.scheduling.model.lifecycle import RETRIED_HOLDS
+from quorate.scheduling.model.options import Throttle
 from quorate.scheduling.model.outcomes import SNOOZES_MAX
 from quorate.scheduling.model.task import TaskError
 from quorate.scheduling.model.types import TaskId
@@ -215,6 +217,8 @@ class PeerSessions(Rule):
         self._losses: dict[str, tuple[list[TaskId], set[str]]] = {}
         """For each failed peer, the tasks that were blamed, and the peers that have shown no activity since."""
         self._declared: dict[str, dict[str, Declaration]] = {}
+        self._releases: dict[bytes, int] = {}
+        self._throttles: dict[str, Throttle | None] = {}
         self._expected: list[tuple[str, str]] = []
 
     def note_activity(self, peer: str, incarnation: int) -> None:
@@ -227,7 +231,6 @@ class PeerSessions(Rule):
         model, peer, info = self.model, command.peer, command.info
         session = model.sessions.get(peer)
         declared = {each.name: each for each in info.declared if each.name in info.handlers}
-        throttles = {name: (handler := model.machine.handlers.get(name)) and handler.throttle for name in declared}
         id_key = model.store.now.id_key or command.id_key
         yield {
             "superseded": session is not None and session.incarnation > command.incarnation,
@@ -239,19 +242,44 @@ class PeerSessions(Rule):
             self._lose(peer, "replaced")
         if peer not in model.sessions:
             self._expected.append(("opened", peer))
-        model.sessions[peer] = Session(command.incarnation, model.store.now.index, info.slots, info)
+        release = self._find_release(command)
+        model.sessions[peer] = Session(command.incarnation, model.store.now.index, info.slots, info, release)
         model.has_versions |= bool(info.versions)
         self._declared[peer] = declared
-        for name, declaration in declared.items():
-            handler = model.machine.handlers[name]
-            self.require(handler.declared == declaration, "the new declaration of {} is not in effect", name)
-            model.has_versions |= any(other.signature != declaration.signature for other in handler.differing.values())
-            if handler.throttle != throttles[name]:
-                model.throttle_changes[name] = model.store.now.seq
-        for other in model.sessions:
-            for name, declaration in self._declared[other].items():
-                is_kept = model.machine.handlers[name].declaration_on(other) == declaration
-                self.require(is_kept, "the declaration of {} by peer {} is lost", name, other)
+        self._check_declarations()
+
+    def _find_release(self, command: c.OpenSession) -> int:
+        """Check that known code keeps its place in the order of releases, and that other code comes last."""
+        info, store = command.info, self.model.store
+        code = encode((info.handlers, info.declared, info.schedules, info.versions))
+        number = self._releases.setdefault(code, 1 + max(self._releases.values(), default=0))
+        actual = store.sessions.records[command.peer].release
+        if len(self._releases) > releases.MAX_UNUSED_RELEASES:  # The state machine may have forgotten the code.
+            return actual
+        self.require(actual == number, "peer {} runs release {} instead of {}", command.peer, actual, number)
+        return number
+
+    @contract(c.ExpireDeclarations, c.ActivateShard, c.RecordOwners, c.TransferNamespace)
+    def take_over(self, _command: object) -> Contract:
+        yield {}
+        self._check_declarations()
+
+    def _check_declarations(self) -> None:
+        """The newest live release decides, and no live peer's own declaration is lost."""
+        model = self.model
+        decided: set[str] = set()
+        for peer in sorted(model.sessions, key=lambda peer: -model.sessions[peer].release):
+            for name, declaration in self._declared[peer].items():
+                handler = model.machine.handlers[name]
+                is_kept = handler.declaration_on(peer) == declaration
+                self.require(is_kept, "the declaration of {} by peer {} is lost", name, peer)
+                is_right = name in decided or handler.declared == declaration
+                self.require(is_right, "the newest declaration of {} is not in effect", name)
+                model.has_versions |= handler.declared is None or handler.declared.signature != declaration.signature
+                if handler.throttle != self._throttles.get(name):
+                    self._throttles[name] = handler.throttle
+                    model.throttle_changes[name] = model.store.now.seq
+            decided.update(model.sessions[peer].info.handlers)
 
     @contract(c.UpdateSession, c.CloseSession)
     def update(self, command: c.UpdateSession | c.CloseSession) -> Contract:

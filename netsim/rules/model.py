@@ -229,6 +229,7 @@ class Session(Struct):
     opened_index: int
     slots: int
     info: PeerDescriptor
+    release: int
 
 
 class Client(NamedTuple):

@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 
-from quorate.consensus.fsm.tasks import leases
+from quorate.consensus.fsm.tasks import releases
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.events import Event, TaskEvent
 from quorate.netsim.rules.model import FAILED, HELD, READY, RUNNING, SUCCEEDED, Model, TaskModel
@@ -24,10 +24,10 @@ class Queries(Rule):
         self._replaced_types: defaultdict[str, list[tuple[int, Declaration]]] = defaultdict(list)
         """The earlier declarations of each handler, each with the `seq` of the last task before its replacement."""
 
-    @contract(c.OpenSession)
-    def deploy(self, command: c.OpenSession) -> Contract:
+    @contract(c.OpenSession, c.ExpireDeclarations, c.ActivateShard, c.RecordOwners, c.TransferNamespace)
+    def deploy(self, _command: object) -> Contract:
         store = self.model.store
-        earlier = [store.declaration_of(name) for name in command.info.handlers]
+        earlier = [store.declaration_of(name) for name in store.handlers.records]
         yield {}
         for old in filter(None, earlier):
             if (new := store.declaration_of(old.name)) and new.types_digest != old.types_digest:
@@ -65,7 +65,7 @@ class Queries(Rule):
         root = task
         while caller := self.model.find_caller(root):
             root = caller
-        replaced = self._replaced_types[record.handler][-leases.MAX_REPLACED_TYPES :]
+        replaced = self._replaced_types[record.handler][-releases.MAX_REPLACED_TYPES :]
         fitting = [old for seq, old in replaced if seq >= root.seq and accepts_arguments(old, record.args)]
         is_right = not fitting or self.model.machine.find_expected_types(record) == fitting[0].types_digest
         self.require(is_right, "a worker cannot tell that a deploy has changed the types of task {}", task.id)

@@ -6,8 +6,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import decode_retry
+from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.tasks import schedules
 from quorate.consensus.protocol import commands as c
+from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.schedules import ScheduleCommand
 from quorate.consensus.protocol.events import Event, OccurrenceEvent, TaskEvent
 from quorate.netsim.rules import outcomes
@@ -21,14 +24,6 @@ from quorate.scheduling.model.task import NewTask
 from quorate.scheduling.model.types import MAX_MS, TaskId
 
 
-class Source(Struct):
-    """The definition of a schedule in the code of one peer. The highest revision that is not outdated applies."""
-
-    spec: ScheduleSpec
-    revision: int
-    is_outdated: bool = False
-
-
 class Schedule(Struct):
     namespace: str
     name: str
@@ -38,7 +33,8 @@ class Schedule(Struct):
     queue: list[QueuedOccurrence] = []
     due: list[QueuedOccurrence] = []
     """The occurrences for which the current command must create a task, whatever else is running."""
-    sources: dict[str, Source] = {}
+    declared_by: list[str] = []
+    release: int = 0
 
     @property
     def full_name(self) -> str:
@@ -84,7 +80,7 @@ class Schedules(Rule):
         kept_ms = record.next_ms if record and is_same else 0
         growth = len(command.spec.task.args) - (len(old.spec.task.args) if old else 0)
         yield {
-            "declared_in_code": old is not None and bool(old.sources),
+            "declared_in_code": old is not None and bool(old.declared_by),
             "too_many_schedules": old is None and len(self._schedules) >= schedules.MAX_SCHEDULES,
             "too_many_bytes": growth > 0 and model.store.live_bytes + growth > model.store.bounds.live_bytes,
         }
@@ -107,7 +103,8 @@ class Schedules(Rule):
     @contract(c.DeleteSchedule)
     def delete(self, command: c.DeleteSchedule) -> Contract:
         schedule, rejections = self._find(command)
-        yield rejections | {"declared_in_code": schedule is not None and bool(schedule.sources)}
+        is_live = any(self._list_definitions(f"{command.namespace}/{command.name}"))
+        yield rejections | {"declared_in_code": schedule is not None and bool(schedule.declared_by) and is_live}
         del self._schedules[f"{command.namespace}/{command.name}"]
 
     @contract(c.PauseSchedule, c.ResumeSchedule)
@@ -272,8 +269,8 @@ class Schedules(Rule):
         self.require(len(records) == len(self._schedules), "the schedules are not {}", list(self._schedules))
         for name, schedule in self._schedules.items():
             record = records[schedule.namespace, schedule.name]
-            actual = record.spec, record.paused, record.waiting, [source.peer for source in record.sources]
-            expected = schedule.spec, schedule.is_paused, schedule.queue, sorted(schedule.sources)
+            actual = record.spec, record.paused, record.waiting, record.declared_by
+            expected = schedule.spec, schedule.is_paused, schedule.queue, schedule.declared_by
             self.require(
                 actual == expected and not schedule.due, "schedule {} is {} instead of {}", name, actual, expected
             )
@@ -286,65 +283,52 @@ class Schedules(Rule):
 
     @contract(c.OpenSession)
     def declare(self, command: c.OpenSession) -> Contract:
-        """A new definition takes effect, but a peer that restarts with its old code undoes no deploy."""
-        model, peer = self.model, command.peer
-        specs = {f"{each.namespace}/{each.name}": each for each in command.info.schedules}
-        declared = {name for name, schedule in self._schedules.items() if schedule.sources}
-        is_full = bool(specs) and len(declared | specs.keys()) > schedules.MAX_SCHEDULES
-        online = set(model.sessions)
-        yield {"too_many_schedules": is_full}
-        if model.store.shard.records:
-            self._copy_declarations()
+        names = {f"{each.namespace}/{each.name}" for each in command.info.schedules}
+        declared = {name for name, schedule in self._schedules.items() if schedule.declared_by}
+        yield {"too_many_schedules": bool(names) and len(declared | names) > schedules.MAX_SCHEDULES}
+        self._check_declarations()
+
+    @contract(c.ExpireDeclarations, c.ActivateShard, c.RecordOwners, c.TransferNamespace)
+    def take_over(self, _command: object) -> Contract:
+        yield {}
+        self._check_declarations()
+
+    def _list_definitions(self, name: str) -> list[tuple[PeerSession, ScheduleSpec]]:
+        """List the live peers that declare a schedule, newest release first. A shard ignores other namespaces."""
+        store = self.model.store
+        return [
+            (session, each.spec)
+            for session in sorted(store.sessions.records.values(), key=lambda session: -session.release)
+            for each in session.info.schedules
+            if f"{each.namespace}/{each.name}" == name and not rejection_of(check_owned, store, (each.namespace,))
+        ]
+
+    def _check_declarations(self) -> None:
+        """Check that the newest release of each application decides, and that absent peers lose no schedule."""
+        store = self.model.store
+        if is_replaced(store):
             return
-        for name, schedule in list(self._schedules.items()):
-            if peer in schedule.sources and name not in specs:
-                del schedule.sources[peer]
-                for other in schedule.sources.keys() - online:
-                    schedule.sources[other].is_outdated = True
-                self._apply_sources(schedule)
-        for name, each in specs.items():
-            schedule = self._schedules.setdefault(name, Schedule(each.namespace, each.name, each.spec))
-            old = schedule.sources.pop(peer, None) or Source(each.spec, 0)
-            revision = max(
-                [source.revision for source in schedule.sources.values() if source.spec == each.spec], default=0
-            )
-            if old.revision and old.spec == each.spec:
-                revision = old.revision
-            elif revision <= old.revision:
-                revision = 1 + max([old.revision, *[source.revision for source in schedule.sources.values()]])
-            schedule.sources[peer] = Source(each.spec, revision)
-            self._apply_sources(schedule)
+        sessions = [session for session in store.sessions.records.values() if session.info.has_application]
+        newest = {_application_of(each): each.release for each in sorted(sessions, key=lambda each: each.release)}
+        records = {record.full_name: record for record in store.schedules.records.values()}
+        names = {f"{each.namespace}/{each.name}" for session in sessions for each in session.info.schedules}
+        is_full = sum(bool(record.declared_by) for record in records.values()) >= schedules.MAX_SCHEDULES
+        for name in sorted(names | self._schedules.keys()):
+            live = self._list_definitions(name)
+            current = [(each, spec) for each, spec in live if each.release == newest[_application_of(each)]]
+            schedule, record = self._schedules.get(name), records.get(name)
+            if current and (not is_full or (record and record.declared_by)):
+                spec = current[0][1]
+                namespace, _, short_name = name.partition("/")
+                schedule = self._schedules.setdefault(name, Schedule(namespace, short_name, spec))
+                schedule.spec = spec
+                schedule.declared_by = sorted({_application_of(session) for session, _ in current})
+                schedule.release = current[0][0].release
+            elif schedule and schedule.declared_by and not current and not (schedule.is_paused and live):
+                handlers = {name for each in sessions if each.release > schedule.release for name in each.info.handlers}
+                if newest.keys() & schedule.declared_by or schedule.spec.task.handler in handlers:
+                    del self._schedules[name]
 
-    @contract(c.ExpireDeclarations)
-    def expire(self, command: c.ExpireDeclarations) -> Contract:
-        yield {}
-        for schedule in [] if command.peer in self.model.sessions else list(self._schedules.values()):
-            source = schedule.sources.get(command.peer)
-            if source and (not command.is_member or (source.is_outdated and not schedule.is_paused)):
-                del schedule.sources[command.peer]
-                self._apply_sources(schedule)
 
-    def _apply_sources(self, schedule: Schedule) -> None:
-        current = [source for _, source in sorted(schedule.sources.items()) if not source.is_outdated]
-        if current:
-            schedule.spec = max(current, key=lambda source: source.revision).spec
-        if not schedule.sources:
-            del self._schedules[schedule.full_name]
-
-    @contract(c.ActivateShard, c.RecordOwners, c.TransferNamespace)
-    def move_namespaces(self, _command: object) -> Contract:
-        yield {}
-        self._copy_declarations()
-
-    def _copy_declarations(self) -> None:
-        """Take the declarations from the state machine. A shard declares only those of the namespaces that it owns."""
-        old, self._schedules = self._schedules, {}
-        for record in self.model.machine.schedules.records.values():
-            schedule = old.get(record.full_name) or Schedule(record.namespace, record.name, record.spec)
-            # If its last source has withdrawn it before another one declared it, the schedule is a new one.
-            if schedule.sources and not any(each.peer in schedule.sources for each in record.sources):
-                schedule.is_paused, schedule.queue = record.paused, list(record.waiting)
-                schedule.fired = schedule.fired if record.fired_spans else set()
-            schedule.spec = record.spec
-            schedule.sources = {each.peer: Source(each.spec, each.revision, each.outdated) for each in record.sources}
-            self._schedules[record.full_name] = schedule
+def _application_of(session: PeerSession) -> str:
+    return session.info.application or session.peer

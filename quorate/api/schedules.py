@@ -119,7 +119,8 @@ class ScheduleInfo(msgspec.Struct):
         triggered: Number of manual runs.
         problem: Why the schedule cannot fire, if it cannot.
         changed_at: Time of the last change.
-        declared_by: IDs of the peers whose code declares the schedule. Empty if a client created it.
+        declared_by: IDs of the peers, and modules of the workers, whose code last declared the schedule. Empty if a
+            client created it.
         occurrences: The upcoming occurrences that the `n` parameter asks for, earliest first.
     """
 

@@ -47,7 +47,7 @@ MESSAGES: Final[Mapping[str, str]] = {
     "decided.occurrence": "the occurrence is outdated; the next occurrence of {schedule} is at {next_ms} (Unix ms)",
     "decided.vote": "vote {name!r} is already closed with the result {state}",
     "declared_in_code": (
-        "schedule {schedule} is declared in the code of peer {peer}; change it in the code, or pause it instead"
+        "schedule {schedule} is declared in the code of {owner!r}; change it in the code, or pause it instead"
     ),
     "delayed.children": "a workflow can have at most {limit} unfinished children",
     "delayed.signal": "the journal of workflow {task} has no room for another signal",

@@ -61,6 +61,25 @@ def test_configured_resources_override_detected_ones() -> None:
     assert (info.labels, info.cost, info.strategies) == ({"zone": "1"}, 2_500, ("by-name",))
 
 
+@pytest.mark.parametrize(
+    ("peer", "modules", "expected"),
+    [
+        ("a", (), (False, "")),
+        ("a", ("shop",), (True, "")),
+        ("host.x", ("shop", "mail"), (True, "mail shop")),
+        ("host.x", ("quorate.contrib.django",), (True, "site.settings")),
+    ],
+)
+def test_only_workers_share_an_application(
+    peer: str, modules: tuple[str, ...], expected: tuple[bool, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "site.settings")
+    config = structs.replace(CONFIG, peers=(structs.replace(PEER, id=peer),), modules=modules)
+    settings = peer_settings(config, peer, NO_PLUGINS)
+    info = peer_descriptor(config, settings, HostResources(cpus=8.0, memory_bytes=2**30), HandlerManifest(), 4)
+    assert (info.has_application, info.application) == expected
+
+
 def test_peer_advertises_its_own_async_limit() -> None:
     config = structs.replace(CONFIG, peers=(structs.replace(PEER, workers=WorkersConfig(max_async=10)),))
     registry = HandlerRegistry([Handler("wait", asyncio.sleep)])

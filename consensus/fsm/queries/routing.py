@@ -1,7 +1,7 @@
 """Route each task to the peers whose handler accepts its arguments, while peers run different code.
 
-If some live peers accept a task's arguments, only they may claim it. If none does, but the most recently registered
-declaration does, the task waits for a peer with that code. Otherwise, no known code accepts the arguments, so any peer
+If some live peers accept a task's arguments, only they may claim it. If none does, but the declaration that is in
+effect does, the task waits for a peer with that code. Otherwise, no known code accepts the arguments, so any peer
 may claim the task, and the attempt fails with `BadArguments`.
 
 Invariants:

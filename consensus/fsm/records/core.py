@@ -90,6 +90,18 @@ class PeerSession(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """Number of attempts running on the peer."""
     missed_claim: bool = False
     """Whether a claim made on the peer's behalf was withdrawn since its last update. Placement then avoids it."""
+    release: Count = 0
+    """The `ReleaseRecord.number` of the peer's code."""
+
+
+class ReleaseRecord(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A set of declarations with which a peer has opened a session. See `tasks/releases.py`."""
+
+    digest: bytes
+    number: Count
+    """Orders the releases by when the cluster first saw them."""
+    has_workers: bool
+    """Whether temporary peers have run the release, until its departure has been handled."""
 
 
 class StoppingAttempt(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -201,7 +213,7 @@ class ReplacedTypes(msgspec.Struct, frozen=True, array_like=True, gc=False, forb
 
 
 class HandlerRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
-    """A task handler that some peer has registered, with its most recently published signature and defaults."""
+    """A task handler that some peer has registered, with the signature and defaults that are in effect."""
 
     name: str
     declared: Declaration | None = None

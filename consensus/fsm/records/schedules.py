@@ -18,17 +18,6 @@ ScheduleKey = tuple[str, str]
 """The (namespace, name) of a schedule."""
 
 
-class ScheduleSource(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The definition of a schedule that one peer last advertised."""
-
-    peer: str
-    spec: ScheduleSpec
-    revision: Count
-    """Orders the definitions of one schedule by the time at which they were deployed."""
-    outdated: bool = False
-    """Whether the peer has been offline since another peer stopped declaring the schedule."""
-
-
 class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """A schedule and its progress. Field order is the storage format, so only append fields."""
 
@@ -53,29 +42,14 @@ class ScheduleRecord(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     """Number of scheduled runs that never took place because their time was missed, for example in an outage."""
     triggered: Count = 0
     waiting: list[QueuedOccurrence] = []
-    sources: list[ScheduleSource] = []
-    """The peers that declare the schedule in code, sorted by ID. Empty if a client created the schedule."""
+    declared_by: list[str] = []
+    """The applications that last declared the schedule in code, sorted. Empty if a client created the schedule."""
     starts_ms: Ms = 0
     """The timestamp up to which the occurrences are processed. The leader computes a missing `next_ms` from it."""
     fired_spans: list[FiredSpan] = []
     """Ascending time spans that contain every occurrence that has fired, so that none repeats if time goes back."""
-
-    def source_of(self, peer: str) -> ScheduleSource | None:
-        return next((source for source in self.sources if source.peer == peer), None)
-
-    def can_expire(self, peer: str, *, is_member: bool) -> bool:
-        """Return whether the declaration of this schedule by a peer that has no session may be dropped.
-
-        It may always be dropped if the peer has left the cluster. A member's declaration must be `outdated`, which
-        means that another peer has stopped declaring the schedule in the meantime. A paused schedule is kept even then,
-        so that it is still paused if the member returns with the same code.
-        """
-        source = self.source_of(peer)
-        if source is None:
-            return False
-        if not is_member:
-            return True
-        return source.outdated and not self.paused
+    release: Count = 0
+    """The `ReleaseRecord.number` of the code that has declared `spec`."""
 
     @property
     def has_releasable_run(self) -> bool:

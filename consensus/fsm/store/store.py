@@ -25,6 +25,7 @@ from quorate.consensus.fsm.records.core import (
     PeerSession,
     ProposalResults,
     ProposerRecord,
+    ReleaseRecord,
     ShardRecord,
     StateCounters,
     StoppingAttempt,
@@ -166,6 +167,7 @@ class Store(Tables):
         # The peers, and the operations that they have proposed.
         self.sessions = StateTable[str, PeerSession](PeerSession, "peer", index=changes.note_session)
         self.handlers = StateTable[str, HandlerRecord](HandlerRecord, "name")
+        self.releases = StateTable[bytes, ReleaseRecord](ReleaseRecord, "digest")
         self.proposers = StateTable[str, ProposerRecord](ProposerRecord, "peer")
         self.proposal_results = StateTable[ResultsKey, ProposalResults](ProposalResults, "peer", "incarnation", "index")
         self.peer_failures = PeerFailureTables()
@@ -274,6 +276,7 @@ class Store(Tables):
             "proposal_results": self.proposal_results,
             "tombstones": self.history.tombstones,
             "tasks": self.tasks,
+            "releases": self.releases,
             "schedules": self.schedules,
             "purged": self.history.purged,
             "values": self.values,
@@ -422,7 +425,7 @@ class Store(Tables):
         return session
 
     def declaration_of(self, handler: str) -> Declaration | None:
-        """Return the most recent declaration of a handler."""
+        """Return the declaration of a handler that is in effect."""
         record = self.handlers.records.get(handler)
         return None if record is None else record.declared
 

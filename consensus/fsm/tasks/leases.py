@@ -26,19 +26,19 @@ from quorate.consensus.fsm.coordination.sessions import release_attempt_locks
 from quorate.consensus.fsm.history.rows import replace_row
 from quorate.consensus.fsm.lifecycle.peer_failures import assess, record_return
 from quorate.consensus.fsm.lifecycle.transitions import QUARANTINED, requeue
-from quorate.consensus.fsm.records.core import HandlerRecord, PeerLoss, PeerSession, ReplacedTypes, StoppingAttempt
+from quorate.consensus.fsm.records.core import PeerLoss, PeerSession, StoppingAttempt
 from quorate.consensus.fsm.resources import shards
 from quorate.consensus.fsm.resources.builds import record_build
 from quorate.consensus.fsm.resources.rollouts import record_outcome
 from quorate.consensus.fsm.store.store import HELD, Store
-from quorate.consensus.fsm.tasks import schedules
+from quorate.consensus.fsm.store.tables import encode
+from quorate.consensus.fsm.tasks import releases, schedules
 from quorate.consensus.fsm.tasks.failures import recover_lost_attempt
 from quorate.consensus.fsm.workflows.children import end_call
 from quorate.consensus.protocol.commands import (
     CloseSession,
     ForgetPeer,
     OpenSession,
-    PeerDescriptor,
     Rejection,
     ReportStop,
     UpdateSession,
@@ -46,7 +46,6 @@ from quorate.consensus.protocol.commands import (
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import SessionEvent
 from quorate.scheduling.messages import coded
-from quorate.scheduling.model.declaration import Declaration
 from quorate.scheduling.model.task import State, Task, TaskError, TaskId, attempt_owner_id
 
 
@@ -185,7 +184,6 @@ def _uncount_loss(store: Store, task_id: TaskId) -> None:
 
 MAX_SESSIONS = 1_000
 MAX_HANDLERS = 10_000
-MAX_REPLACED_TYPES = 16
 
 
 def open_session(store: Store, command: OpenSession) -> None:
@@ -202,24 +200,11 @@ def open_session(store: Store, command: OpenSession) -> None:
     record_build(store, command.peer, command.build)
     if command.shard is not None:
         shards.identify(store, command.shard)
-    schedules.declare(store, command.peer, command.info.schedules)
-    for name in command.info.handlers:
-        if name not in store.handlers.records:
-            store.handlers.put(HandlerRecord(name))
-    if session is not None:
-        _forget_declarations(store, session)
-    info = _extract_declarations(store, command.peer, command.info)
-
-    if session is None:
-        _add_session(store, command, info)
-    elif session.incarnation == command.incarnation:
-        _update(store, session, command, info)
-        return
-    else:  # The peer has restarted before its session expired, so its attempts are lost.
-        lost, is_correlated = _lose_session(store, session, "replaced")
-        _add_session(store, command, info)
-        assess(store, session, "restarted", lost, is_correlated)  # This creates the report on the peer's failure.
-    record_return(store, command.peer)  # The report on its latest failure, if any, now shows that the peer is back.
+    if session is not None and session.incarnation == command.incarnation:
+        _update(store, session, command)
+    else:
+        _add_session(store, command, session)
+    releases.settle(store)
 
 
 def _check_session(store: Store, command: OpenSession, session: PeerSession | None) -> None:
@@ -233,61 +218,19 @@ def _check_session(store: Store, command: OpenSession, session: PeerSession | No
     schedules.check_capacity(store, command.info.schedules)
 
 
-def _add_session(store: Store, command: OpenSession, info: PeerDescriptor) -> None:
-    session = PeerSession(command.peer, command.incarnation, command.ttl_ms, store.now.index, info, info.slots)
+def _add_session(store: Store, command: OpenSession, previous: PeerSession | None) -> None:
+    """Create a session. If the peer has restarted before its `previous` one expired, the attempts of that are lost."""
+    lost, is_correlated = ([], False) if previous is None else _lose_session(store, previous, "replaced")
+    release = releases.register(store, command.info)
+    info = releases.extract_declarations(store, command.peer, command.info)
+    session = PeerSession(
+        command.peer, command.incarnation, command.ttl_ms, store.now.index, info, info.slots, release=release
+    )
     store.sessions.put(session)
     _emit(store, "opened", session)
-
-
-def _extract_declarations(store: Store, peer: str, info: PeerDescriptor) -> PeerDescriptor:
-    """Move a peer's declarations (signatures and defaults) to the handlers' records, and return `info` without them.
-
-    The result also omits the peer's schedules, which the caller has already declared. Only a sharded cluster keeps
-    them, because this shard must declare them again if their namespaces are transferred to it later.
-    """
-    served = frozenset(info.handlers)
-    for declared in info.declared:
-        handler = store.handlers.records.get(declared.name)
-        # Only a peer that serves a handler may change its declaration.
-        if handler is not None and declared.name in served and handler.declared != declared:
-            _replace_declaration(store, handler, peer, declared)
-    return replace(info, declared=(), schedules=info.schedules if store.shard.records else ())
-
-
-def _replace_declaration(store: Store, handler: HandlerRecord, peer: str, declared: Declaration) -> None:
-    """Make a peer's declaration the current one of a handler, so that it supplies the defaults of new tasks.
-
-    The declarations of the other live peers are retained, so that each task goes to a peer that accepts it.
-    """
-    store.handlers.touch(handler.name)
-    differing = {}
-    for other, session in sorted(store.sessions.records.items()):
-        theirs = handler.declaration_on(other)
-        if other != peer and handler.name in session.info.handlers and theirs is not None and theirs != declared:
-            differing[other] = theirs
-    previous = handler.declared
-    previous_throttle = handler.throttle
-    handler.declared = declared
-    handler.differing = differing
-    # A workflow that was submitted before a deploy must not fail because the deploy has changed the throttle or the
-    # parameter types. `now.seq`, the sequence number of the latest task, is stored to recognize such workflows.
-    if handler.throttle != previous_throttle:
-        handler.throttle_changed_seq = store.now.seq
-    if previous is not None and previous.types_digest != declared.types_digest:
-        replaced = ReplacedTypes(store.now.seq, previous.types_digest, previous.signature)
-        handler.replaced_types = (*handler.replaced_types, replaced)[-MAX_REPLACED_TYPES:]
-
-
-def _forget_declarations(store: Store, session: PeerSession) -> None:
-    """Remove a peer's declarations (signatures and defaults) from the records of its handlers.
-
-    A record has an entry for the peer only if the peer's declaration differs from the handler's most recent one.
-    """
-    for name in session.info.handlers:
-        handler = store.handlers.records[name]
-        if session.peer in handler.differing:
-            store.handlers.touch(name)
-            del handler.differing[session.peer]
+    if previous is not None:
+        assess(store, previous, "restarted", lost, is_correlated)  # This creates the report on the peer's failure.
+    record_return(store, command.peer)  # The report on its latest failure, if any, now shows that the peer is back.
 
 
 def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
@@ -295,7 +238,7 @@ def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
 
     The caller must have dealt with the peer's running tasks. `kind` names the event that is emitted.
     """
-    _forget_declarations(store, session)
+    releases.forget_declarations(store, session)
     for _, attempt in sorted(store.stopping.records.items()):
         if attempt.peer == session.peer:
             _end_stopping_attempt(store, attempt)
@@ -304,14 +247,17 @@ def _drop_session(store: Store, session: PeerSession, kind: str) -> None:
     _emit(store, kind, session)
 
 
-def _update(store: Store, session: PeerSession, command: OpenSession, info: PeerDescriptor) -> None:
+def _update(store: Store, session: PeerSession, command: OpenSession) -> None:
     """Reopen a live session with the peer's current TTL and description, and emit an event if the description is new.
 
     The leader may have just decided to expire the session. That decision applies only while `opened_index` has the
     value that the leader saw, so advancing the index keeps the session alive.
     """
-    changed = session.info != info
+    releases.forget_declarations(store, session)
+    info = releases.extract_declarations(store, command.peer, command.info)
+    changed = encode(session.info) != encode(info)
     with store.sessions.edit(session):
+        session.release = releases.register(store, command.info)
         session.ttl_ms = command.ttl_ms
         session.info = info
         session.slots = info.slots

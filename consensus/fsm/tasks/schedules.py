@@ -1,8 +1,8 @@
 """Cron and interval schedules, which are created through the API or declared in code.
 
 The state machine decides what happens if the previous run is unfinished, but it never evaluates cron expressions or
-time zones. The `FireSchedule` command carries the next run time instead. A declared schedule records the definition
-that each peer last advertised for it, and the definition with the highest revision is in effect.
+time zones. The `FireSchedule` command carries the next run time instead. A schedule that is declared in code has the
+definition of the newest live release that declares it (see `releases.py`).
 
 Invariants:
 - Each occurrence (scheduled run) creates at most one task, because firing it is a compare-and-set on the schedule's
@@ -10,8 +10,7 @@ Invariants:
 - Unless the overlap policy is `allow` or a trigger is forced, a run is created only after the earlier runs have ended
   completely: their tasks have finished, their handlers have stopped, and so have the children that they abandoned.
   A manual retry waits for the same condition, and for the queued occurrences. It does not count as a run until then.
-- Advertising an unchanged definition changes nothing, so a peer that restarts with old code cannot undo a deploy.
-- A declared schedule is deleted when no peer declares it. The end of a session does not remove a declaration.
+- Only a live peer with other code for a declared schedule withdraws it. The absence of peers never does.
 - No declaration resumes a paused schedule, resets its counters or, unless the timing changes, moves its next run.
 """
 
@@ -23,7 +22,8 @@ from msgspec.structs import replace
 
 from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.fsm.records.conflicts import NO_TASK
-from quorate.consensus.fsm.records.schedules import ScheduleRecord, ScheduleSource
+from quorate.consensus.fsm.records.core import PeerSession
+from quorate.consensus.fsm.records.schedules import ScheduleKey, ScheduleRecord
 from quorate.consensus.fsm.store.indexes import runtime_of
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.store.store import Store
@@ -33,7 +33,6 @@ from quorate.consensus.fsm.tasks.submit import SubmissionPlan, apply_submission,
 from quorate.consensus.protocol.commands import (
     DeleteSchedule,
     Done,
-    ExpireDeclarations,
     FireSchedule,
     PauseSchedule,
     Refused,
@@ -117,13 +116,15 @@ def _existing(store: Store, command: ScheduleCommand) -> ScheduleRecord:
 
 def _check_not_declared(schedule: ScheduleRecord) -> None:
     """Reject a client's change to a schedule that peers declare in code."""
-    if schedule.sources:
-        raise Rejection("declared_in_code", field="name", schedule=schedule.full_name, peer=schedule.sources[0].peer)
+    if schedule.declared_by:
+        raise Rejection("declared_in_code", field="name", schedule=schedule.full_name, owner=schedule.declared_by[0])
 
 
 def drop_schedule(store: Store, command: DeleteSchedule) -> None:
+    """Delete a schedule. A declared one can be deleted once no live peer declares it, as its code may never return."""
     schedule = _existing(store, command)
-    _check_not_declared(schedule)
+    if any(schedule.address in _specs_of(store, session) for session in store.sessions.records.values()):
+        _check_not_declared(schedule)
     store.schedules.drop(schedule.address)
 
 
@@ -394,103 +395,71 @@ def check_capacity(store: Store, declared: Sequence[DeclaredSchedule]) -> None:
     """Reject a peer's declarations if the cluster would then have more than `MAX_SCHEDULES` declared schedules.
 
     Schedules that clients created do not count, so that clients cannot prevent a peer from opening its session. A peer
-    that declares no schedules is always accepted. A schedule with `sources` is one that some peer has declared.
+    that declares no schedules is always accepted.
     """
-    addresses = {address for address, schedule in store.schedules.records.items() if schedule.sources}
+    addresses = {address for address, schedule in store.schedules.records.items() if schedule.declared_by}
     if declared and len(addresses | {(schedule.namespace, schedule.name) for schedule in declared}) > MAX_SCHEDULES:
         raise Rejection("too_many_schedules", limit=MAX_SCHEDULES)
 
 
-def declare(store: Store, peer: str, declared: Sequence[DeclaredSchedule]) -> None:
-    """Replace the set of schedules that a peer declares.
-
-    Schedules in namespaces that this shard does not own are left out. `declare_withheld` creates them once it does.
-    """
+def declare(store: Store, sessions: Sequence[PeerSession]) -> None:
+    """Create, change and delete schedules according to the code of the live peers, which come newest release first."""
     if is_replaced(store):
         # Another Raft group serves this shard now. Keep the schedules, because a recovery can make this group serve
         # them again.
         return
-    owned = [schedule for schedule in declared if not rejection_of(check_owned, store, (schedule.namespace,))]
-    specs = {(schedule.namespace, schedule.name): schedule.spec for schedule in owned}
-    for schedule in _declared_by(store, peer):
-        if schedule.address not in specs:
-            _withdraw(store, schedule, peer)
-    for address, spec in specs.items():
-        _put_source(store, store.schedules.records.get(address) or _add(store, *address, spec), peer, spec)
+    newest: dict[str, int] = {}
+    definitions: dict[ScheduleKey, tuple[ScheduleSpec, int]] = {}
+    declared_by: dict[ScheduleKey, set[str]] = {}
+    outdated: set[ScheduleKey] = set()
+    for session in sessions:
+        if not session.info.has_application:
+            continue
+        application = session.info.application or session.peer
+        specs = _specs_of(store, session)
+        if newest.setdefault(application, session.release) > session.release:
+            outdated.update(specs)
+            continue
+        for address, spec in specs.items():
+            definitions.setdefault(address, (spec, session.release))
+            declared_by.setdefault(address, set()).add(application)
+
+    declared_count = 0
+    for schedule in [schedule for schedule in store.schedules.records.values() if schedule.declared_by]:
+        # The pause must outlast a deploy that may still be rolled back.
+        is_kept = schedule.address in definitions or (schedule.paused and schedule.address in outdated)
+        if not is_kept and (newest.keys() & schedule.declared_by or _has_newer_handler(schedule, sessions)):
+            store.schedules.drop(schedule.address)
+        else:
+            declared_count += 1
+    for address, (spec, release) in definitions.items():
+        known = store.schedules.records.get(address)
+        if known is None or not known.declared_by:
+            if declared_count >= MAX_SCHEDULES:  # `check_capacity` cannot foresee a rollback or a namespace's transfer.
+                continue
+            declared_count += 1
+        _define(store, known or _add(store, *address, spec), spec, release, sorted(declared_by[address]))
 
 
-def declare_withheld(store: Store) -> None:
-    """Create the schedules that peers declared before this shard owned their namespaces."""
-    for peer, session in sorted(store.sessions.records.items()):
-        if session.info.schedules and not rejection_of(check_capacity, store, session.info.schedules):
-            declare(store, peer, session.info.schedules)
+def _specs_of(store: Store, session: PeerSession) -> dict[ScheduleKey, ScheduleSpec]:
+    """Return the schedules that a peer declares in the namespaces that this shard owns."""
+    owned = [each for each in session.info.schedules if not rejection_of(check_owned, store, (each.namespace,))]
+    return {(each.namespace, each.name): each.spec for each in owned}
 
 
-def expire(store: Store, command: ExpireDeclarations) -> None:
-    """Drop the obsolete schedule declarations of an offline peer, unless the peer has a session again.
-
-    If the peer has left the cluster, all its declarations are dropped. Otherwise, a declaration is dropped only if
-    another peer has stopped declaring the schedule in the meantime, and the schedule is not paused.
-    """
-    if command.peer not in store.sessions.records:
-        for schedule in _declared_by(store, command.peer):
-            if schedule.can_expire(command.peer, is_member=command.is_member):
-                _set_sources(store, schedule, [source for source in schedule.sources if source.peer != command.peer])
+def _has_newer_handler(schedule: ScheduleRecord, sessions: Sequence[PeerSession]) -> bool:
+    """Return whether newer code has the schedule's handler, as when the handler has moved to other peers."""
+    handler = schedule.spec.task.handler
+    newer = [session.info for session in sessions if session.release > schedule.release]
+    return any(info.has_application and handler in info.handlers for info in newer)
 
 
-def _declared_by(store: Store, peer: str) -> list[ScheduleRecord]:
-    return [schedule for schedule in store.schedules.records.values() if schedule.source_of(peer) is not None]
-
-
-def _withdraw(store: Store, schedule: ScheduleRecord, peer: str) -> None:
-    """Remove the declaration of a peer whose new code no longer has the schedule.
-
-    The declarations of peers that are offline are marked as outdated, because those peers have missed this deploy. An
-    outdated declaration never takes effect, so their old definition cannot replace the current one.
-    """
-    sources = [
-        source if source.peer in store.sessions.records else replace(source, outdated=True)
-        for source in schedule.sources
-        if source.peer != peer
-    ]
-    _set_sources(store, schedule, sources)
-
-
-def _put_source(store: Store, schedule: ScheduleRecord, peer: str, spec: ScheduleSpec) -> None:
-    """Record a peer's definition of a schedule. Its revision decides whether it is the one in effect.
-
-    The definition with the highest revision wins. For example, peers A and B both declare X with revision 1. When A is
-    deployed with Y, that gets revision 2 and takes effect. If B restarts with X, it keeps revision 1. If B is deployed
-    with Y, it shares revision 2. If A is then rolled back to X, that gets revision 3.
-    """
-    old = schedule.source_of(peer)
-    others = [source for source in schedule.sources if source is not old]
-    if old is not None and _is_same(old.spec, spec):
-        revision = old.revision
-    else:
-        old_revision = 0 if old is None else old.revision
-        matching_revision = max([source.revision for source in others if _is_same(source.spec, spec)], default=0)
-        if matching_revision > old_revision:  # The peer catches up with another peer.
-            revision = matching_revision
-        else:  # The definition is new, or the peer is rolled back to it.
-            revision = 1 + max([source.revision for source in schedule.sources], default=0)
-    sources = sorted([*others, ScheduleSource(peer, spec, revision)], key=lambda source: source.peer)
-    _set_sources(store, schedule, sources)
-
-
-def _set_sources(store: Store, schedule: ScheduleRecord, sources: list[ScheduleSource]) -> None:
-    """Replace the declarations of a schedule, and put the newest into effect. Delete a schedule that has none."""
-    if not sources:
-        store.schedules.drop(schedule.address)
-        return
-    # A declaration is outdated if its peer has been offline since another peer stopped declaring the schedule. It may
-    # have an old definition, so it never takes effect.
-    current = [source for source in sources if not source.outdated]
-    newest = max(current, key=lambda source: source.revision, default=None)
+def _define(store: Store, schedule: ScheduleRecord, spec: ScheduleSpec, release: int, declared_by: list[str]) -> None:
     with store.schedules.edit(schedule):
-        schedule.sources = sources
-        if newest is not None and not _is_same(newest.spec, schedule.spec):
-            has_new_timing = _replace_spec(store, schedule, newest.spec)
+        schedule.declared_by = declared_by
+        schedule.release = release
+        if not _is_same(spec, schedule.spec):
+            has_new_timing = _replace_spec(store, schedule, spec)
             if has_new_timing:  # The leader computes the next occurrence, from now on.
                 schedule.next_ms = 0
                 schedule.starts_ms = store.wall_ms

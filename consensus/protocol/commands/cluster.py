@@ -224,6 +224,10 @@ class PeerDescriptor(LogStruct, frozen=True):
     """How many of the peer's slots are for async handlers only, or 0 if all handlers share the slots."""
     retention: RetentionLimits | None = None
     """The retention limits in the peer's cluster file. `Peer.describe` sets them."""
+    has_application: bool = True
+    """False if the peer has only the built-in handlers. It then has no say in the declared schedules."""
+    application: str = ""
+    """The name under which temporary peers with the same modules declare schedules. Other peers use their ID."""
 
 
 class OpenSession(SessionCommand, frozen=True, omit_defaults=True, tag="open"):

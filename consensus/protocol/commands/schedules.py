@@ -86,11 +86,4 @@ class TriggerSchedule(ScheduleCommand, frozen=True, tag="trigger"):
 
 
 class ExpireDeclarations(LogStruct, frozen=True, tag="undeclare"):
-    """Drop the schedule declarations of a peer that has been offline for a while.
-
-    If the peer is still a member of the cluster, this affects only schedules that a deploy removed in its absence. The
-    command has no effect if the peer has a session.
-    """
-
-    peer: str
-    is_member: bool
+    """Let the releases that live peers run take over from those whose last worker has gone."""

@@ -81,7 +81,7 @@ async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCh
     # `quorate doctor` reads the warnings without credentials, so they give no namespace and no number.
     findings = [*check_retention(service.peer.replica, None), *check_voters(service, status)]
     if status.ready:  # Otherwise, tasks may lack a peer only because this one has no session yet.
-        blocked = check_ready_tasks(service.peer.machine, None)
+        blocked = check_ready_tasks(service.peer.machine, None, service.peer.wall_ms())
         findings += [(kind, text) for kind, text in blocked if kind == "no_suitable_peer"]
     warnings = {kind: RUNBOOKS[kind].title for kind, _ in findings}
     return _health_response(service, checks, query, [f"[!]{kind}: {title}" for kind, title in warnings.items()])

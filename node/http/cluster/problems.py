@@ -20,7 +20,9 @@ from quorate.node.http.monitoring.runbooks import RUNBOOKS, Finding
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import describe_blocking_run
 from quorate.node.security.authorization import Caller
+from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.lifecycle import DIVERGED
+from quorate.scheduling.model.task import Task
 
 FAULT_TOLERANT_VOTERS: Final = 3
 MAX_SKEW_MS: Final = 1_000
@@ -28,6 +30,8 @@ MAX_LAG_ENTRIES: Final = LAG_READY // 10
 CERTIFICATE_WARNING_DAYS: Final = 30
 MAX_CHECKED_CLASSES: Final = 500
 """The number of scheduling classes of ready tasks that one request checks for a blocking reason."""
+WORKER_START_MS: Final = 600_000
+"""How long tasks may wait for workers to be scaled up from zero. The alert on unschedulable tasks waits as long."""
 MAX_LISTED_NAMES: Final = 3
 MAX_LISTED_TASKS: Final = 20
 _KIND_BY_CHECK: Final = {
@@ -59,7 +63,7 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
         *_check_lost_values(service, namespace),
         *check_retention(service.peer.replica, None if namespace is None else [namespace]),
         *_check_pauses(machine, caller, namespace),
-        *check_ready_tasks(machine, namespace),
+        *check_ready_tasks(machine, namespace, service.peer.wall_ms()),
         *_check_interventions(machine, namespace),
         *_check_schedules(machine, caller, namespace),
         *_check_outbox(service, caller, namespace),
@@ -166,15 +170,27 @@ def _check_pauses(machine: StateMachine, caller: Caller, namespace: str | None) 
         yield "paused", f"No attempts start for {_join(targets)}."
 
 
-def check_ready_tasks(machine: StateMachine, namespace: str | None) -> Iterator[Finding]:
+def check_ready_tasks(machine: StateMachine, namespace: str | None, now_ms: int) -> Iterator[Finding]:
     """Report the ready tasks that wait for a suitable peer, for a circuit breaker or for the end of a pause."""
     blocked: dict[str, Counter[str]] = {}
     classes = ((task, count) for task, count in machine.ready_classes() if namespace in (None, task.namespace))
     for task, count in islice(classes, MAX_CHECKED_CLASSES):
-        if kind := _KIND_BY_BLOCKING_REASON.get(machine.blocking_reason(task)):
+        kind = _KIND_BY_BLOCKING_REASON.get(machine.blocking_reason(task))
+        if kind and not (kind == "no_suitable_peer" and _awaits_workers(machine, task, now_ms)):
             blocked.setdefault(kind, Counter())[task.current_handler] += count
     for kind, by_handler in blocked.items():
         yield kind, f"{_count(by_handler.total(), 'task')} of {_join(by_handler)} cannot start."
+
+
+def _awaits_workers(machine: StateMachine, task: Task, now_ms: int) -> bool:
+    """Return whether a task has only begun to wait for a known handler, in a cluster whose workers scale to zero."""
+    peers = [session.info for session in machine.sessions.values()]
+    return (
+        now_ms - wall_ms_of(task.ready_stamp) < WORKER_START_MS
+        and task.current_handler in machine.handlers
+        and not all(peer.has_application for peer in peers)
+        and not any(task.current_handler in peer.handlers for peer in peers)
+    )
 
 
 def _check_interventions(machine: StateMachine, namespace: str | None) -> Iterator[Finding]:

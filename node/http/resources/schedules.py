@@ -88,7 +88,6 @@ def render_schedule(schedule: ScheduleRecord, machine: StateMachine) -> Schedule
         waiting=len(schedule.waiting),
         problem=str(schedules.problem_of(schedule)) or (None if blocked is None else describe_blocking_run(blocked)),
         changed_at=format_hlc(schedule.set_stamp),
-        declared_by=[source.peer for source in schedule.sources],
         occurrences=[],
     )
 

@@ -176,7 +176,10 @@ class _Explainer:
             yield "it was asked to cancel and ends after its cleanup, which `quorate task cancel --force` skips"
         handler = self.task.handler
         peers = [session.info for session in self.machine.sessions.values() if handler in session.info.handlers]
-        if workflow.version and not any(workflow.version in versions_of(peer, handler) for peer in peers):
+        if not peers:
+            if self.task.state is not State.READY:  # For a ready task, `_ready` has said so.
+                yield f"no worker has the handler {handler!r} now, so the workflow will need one to continue"
+        elif workflow.version and not any(workflow.version in versions_of(peer, handler) for peer in peers):
             yield f"it must continue on version {workflow.version} of {handler}, which no live peer has"
             yield "deploy that version again, or cancel the workflow with `--force`"
 
@@ -403,7 +406,7 @@ class _Explainer:
                 opened = f"the circuit breaker of handler {breaker.name} opened at {blocker.since}"
                 yield f"{opened} after repeated failures; trial attempts {trials}"
             case "no_suitable_peer" if all(peer.blocking_reason == "no_handler" for peer in found.peers):
-                yield f"no live peer has the handler {task.current_handler!r}; start a peer that has it"
+                yield f"no worker has the handler {task.current_handler!r}; start a worker or a peer that has it"
             case "no_suitable_peer":
                 yield f"no live peer is suitable: {_describe_blocked_peers(found)}"
             case "no_free_peer":

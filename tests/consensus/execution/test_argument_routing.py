@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from quorate.consensus.fsm.queries import routing
-from quorate.consensus.fsm.tasks.leases import MAX_REPLACED_TYPES
+from quorate.consensus.fsm.tasks.releases import MAX_REPLACED_TYPES
 from quorate.consensus.protocol.commands import (
     Claim,
     CloseSession,

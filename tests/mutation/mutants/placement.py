@@ -4,8 +4,8 @@ from quorate.consensus.execution.delegation import DelegatedClaims
 from quorate.consensus.fsm import dispatch
 from quorate.consensus.fsm.records.core import HandlerRecord
 from quorate.consensus.fsm.store.store import Store
-from quorate.consensus.fsm.tasks import claims, leases
-from quorate.consensus.protocol.commands import PeerDescriptor, WithdrawClaim
+from quorate.consensus.fsm.tasks import claims, releases
+from quorate.consensus.protocol.commands import WithdrawClaim
 from tests.mutation.patch import Patcher
 
 
@@ -27,12 +27,11 @@ def lower_attempt_on_withdrawal(patch: Patcher) -> None:
 
 def keep_only_latest_declaration(patch: Patcher) -> None:
     """Discard the declarations of the other live peers when a peer registers a handler."""
-    extract = leases._extract_declarations
+    settle = releases.settle
 
-    def extract_and_forget(store: Store, peer: str, info: PeerDescriptor) -> PeerDescriptor:
-        stripped = extract(store, peer, info)
+    def settle_and_forget(store: Store) -> None:
+        settle(store)
         for name, record in list(store.handlers.records.items()):
             store.handlers.put(HandlerRecord(name, record.declared))
-        return stripped
 
-    patch.setattr(leases, "_extract_declarations", extract_and_forget)
+    patch.setattr(releases, "settle", settle_and_forget)

@@ -2,6 +2,8 @@
 
 from datetime import UTC
 
+from msgspec.structs import replace
+
 from quorate.consensus.leader.cron import DECLARATION_GRACE_S, STALLED_RETRY_S
 from quorate.netsim.world.world import World
 from quorate.scheduling.model.declaration import Declaration
@@ -9,7 +11,7 @@ from quorate.scheduling.model.schedules import ScheduleDeclaration
 from tests.netsim.cluster import cluster, leader_id, others, running
 from tests.netsim.integration.test_schedules import occurrences, schedule_at
 
-EXPIRED_S = DECLARATION_GRACE_S + 3 * STALLED_RETRY_S
+EXPIRED_S = DECLARATION_GRACE_S + 5 * STALLED_RETRY_S
 
 
 def deploy(world: World, peer: str, *schedules: ScheduleDeclaration) -> None:
@@ -40,10 +42,34 @@ def test_schedule_is_deleted_although_an_offline_peer_missed_its_removal() -> No
     world.kill(offline)
     world.run(10.0)
     deploy(world, leader)
-    world.run(DECLARATION_GRACE_S - 1)
-    assert [source.peer for source in schedule_at(world, leader).sources] == [offline]
-    world.run(3 * STALLED_RETRY_S)
     assert not running(world, leader).machine.schedules.records
+
+
+def test_older_release_takes_over_only_after_the_newer_one_has_stayed_away() -> None:
+    world = cluster(seed=4)
+    leader = leader_id(world)
+    newer = others(world, leader)[0]
+    world.info = replace(world.info, application="shop")
+    deploy(world, leader, ScheduleDeclaration("beat", "@daily"))
+    deploy(world, newer, ScheduleDeclaration("beat", "@hourly"))
+    world.kill(newer)
+    while newer in running(world, leader).machine.sessions:
+        world.run(0.1)
+    world.run(DECLARATION_GRACE_S - 1)
+    assert schedule_at(world, leader).spec.rule == "@hourly"
+    world.run(5.0)
+    assert schedule_at(world, leader).spec.rule == "@daily"
+
+
+def test_absence_of_a_permanent_peer_is_no_rollback() -> None:
+    world = cluster(seed=4)
+    leader = leader_id(world)
+    newer = others(world, leader)[0]
+    deploy(world, leader, ScheduleDeclaration("beat", "@daily"))
+    deploy(world, newer, ScheduleDeclaration("beat", "@hourly"))
+    world.kill(newer)
+    world.run(4 * DECLARATION_GRACE_S)
+    assert schedule_at(world, leader).spec.rule == "@hourly"
 
 
 def test_schedule_reports_a_time_zone_that_the_leader_lacks_and_recovers() -> None:

@@ -275,5 +275,5 @@ async def test_cli_explains_why_no_peer_can_run_task(site: Site) -> None:  # noq
     assert result.exit_code == 0, result.output
     head, sentences, *table = result.output.splitlines()
     assert head == f"{task}  ready (no_suitable_peer)"
-    assert sentences.startswith("No live peer has the handler 'shop.gone'; start a peer that has it.")
+    assert sentences.startswith("No worker has the handler 'shop.gone'; start a worker or a peer that has it.")
     assert any("no_handler" in line for line in table)

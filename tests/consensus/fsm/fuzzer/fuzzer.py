@@ -142,6 +142,8 @@ class Fuzzer:
         """Every task that has existed, oldest first."""
         self.ready_copies: dict[TaskId, Task] = {}
         """Each task as a reader has last seen it in the ready queue."""
+        self.releases: list[c.PeerDescriptor] = []
+        """The code with which peers have opened their sessions, oldest first."""
         self.is_draining = False
         """Whether the peers only try to finish their work."""
         self.entry = Entry()

@@ -62,7 +62,21 @@ def open_session(fuzzer: Fuzzer, peer: str, *, restarts: bool, deploys: bool = F
             info, slots=own.choice((1, 3, 9, 9)), region="eu" if peer == "a" else "us", resources={"cpu": 2_000}
         )
         info = replace(info, schedules=schedules.declare(fuzzer, peer, deploys=deploys))
+        info = _choose_release(fuzzer, peer, info)
     fuzzer.propose(cluster.describe(fuzzer, c.OpenSession(peer, incarnation, TTL_MS, info, b"k" * 16)))
+
+
+def _choose_release(fuzzer: Fuzzer, peer: str, info: c.PeerDescriptor) -> c.PeerDescriptor:
+    """Sometimes replace a peer's code with that of an earlier session, or leave the application out."""
+    if fuzzer.has("shared application") and peer != "a":
+        info = replace(info, application="shop")
+    if fuzzer.maybe("no application", 0.3):
+        return replace(info, schedules=(), has_application=False)
+    if fuzzer.releases and fuzzer.maybe("earlier releases", 0.6, 2):
+        earlier = fuzzer.rng.choice(fuzzer.releases[-4:])
+        return replace(info, declared=earlier.declared, schedules=earlier.schedules)
+    fuzzer.releases.append(info)
+    return info
 
 
 @action(0.9)
@@ -74,7 +88,10 @@ def deploy(fuzzer: Fuzzer) -> None:
 def stop_peer(fuzzer: Fuzzer) -> None:
     session = fuzzer.pick(fuzzer.machine.sessions.values())
     if session and fuzzer.rng.random() < (0.7 if session.running else 0.25):
-        match fuzzer.rng.choice(("restart", "restart", "expire", "expire", "close", "resize")):
+        match fuzzer.rng.choice(("restart", "restart", "expire", "expire", "close", "resize", "take over")):
+            case "take over":
+                fuzzer.propose(c.CloseSession(session.peer, session.incarnation))
+                fuzzer.propose(c.ExpireDeclarations())
             case "restart":
                 open_session(fuzzer, session.peer, restarts=True)
             case "expire":

@@ -79,6 +79,7 @@ SMALL_CONSTANTS: dict[str, tuple[float, tuple[int, ...]]] = {
     "store.workflows.CHUNK_BYTES": (0.3, (60,)),
     "tasks.failures.SNOOZES_MAX": (0.3, (1,)),
     "tasks.leases.MAX_HANDLERS": (0.1, (5,)),
+    "tasks.releases.MAX_UNUSED_RELEASES": (0.3, (1,)),
     "tasks.leases.MAX_SESSIONS": (0.02, (2,)),
     "tasks.schedules.MAX_LIVE": (0.3, (2,)),
     "tasks.schedules.MAX_SCHEDULES": (0.1, (1,)),
@@ -92,6 +93,7 @@ SMALL_CONSTANTS: dict[str, tuple[float, tuple[int, ...]]] = {
 PERMANENT_TABLES = {
     "counters", "limits", "handlers", "sessions", "proposers", "proposal_results", "peer_losses", "failures",
     "run_times", "shares", "purged", "breakers", "configs", "values", "join_tokens", "rollouts", "shard", "owners",
+    "releases",
 }  # fmt: skip
 
 
@@ -180,7 +182,6 @@ def drain(fuzzer: Fuzzer) -> None:
     commands += cluster.list_repairs(fuzzer)
     commands += [c.Resume(*scope) for scope in machine.pauses]  # type: ignore[arg-type]
     commands += [c.SetNamespace(name) for name in machine.namespaces]
-    commands += [c.ExpireDeclarations(peer, is_member=False) for peer in peers.PEERS if machine.schedules.records]
     commands += [c.DeleteSchedule(*address) for address in machine.schedules.records]
     fuzzer.commit()
     for turn in range(1, 1_000):

@@ -29,10 +29,10 @@ def _new_spec(fuzzer: Fuzzer) -> ScheduleSpec:
 
 def declare(fuzzer: Fuzzer, peer: str, *, deploys: bool) -> tuple[DeclaredSchedule, ...]:
     """Return the schedules in a peer's code. A deploy may bring new ones, or those of another peer."""
-    sources = [(each.name, source) for each in fuzzer.machine.schedules.records.values() for source in each.sources]
-    specs = {name: source.spec for name, source in sources if source.peer == peer}
+    declared = [each for each in fuzzer.machine.schedules.records.values() if each.declared_by]
+    specs = {each.name: each.spec for each in declared if {peer, "shop"}.intersection(each.declared_by)}
     if deploys and fuzzer.has("manage_schedule", SHARE) and fuzzer.has("declared schedules"):
-        others = [(name, each.spec) for name, each in sources]
+        others = [(each.name, each.spec) for each in declared]
         name, spec = fuzzer.rng.choice([(fuzzer.rng.choice(NAMES), _new_spec(fuzzer)), *others])
         specs = {name: spec for name, spec in (specs | {name: spec}).items() if fuzzer.rng.random() < 0.7}
     return tuple(DeclaredSchedule("default", name, spec) for name, spec in specs.items())
@@ -68,4 +68,4 @@ def manage_schedule(fuzzer: Fuzzer) -> None:
                 c.ResumeSchedule("default", name, known.generation if known else 0, now_ms + 300, computed_ms)
             )
         case "e":
-            fuzzer.propose(c.ExpireDeclarations(rng.choice("abc"), is_member=rng.random() < 0.7))
+            fuzzer.propose(c.ExpireDeclarations())

@@ -1,7 +1,10 @@
 """Tests for the replicated state of schedules that peers declare in code."""
 
+from typing import Any
+
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from quorate.consensus.fsm.records.schedules import ScheduleRecord
 from quorate.consensus.fsm.tasks import schedules
@@ -37,14 +40,18 @@ class Deploys(LogHarness):
         super().__init__()
         self.incarnations: dict[str, int] = {}
 
-    def start(self, peers: str, *schedules: DeclaredSchedule) -> None:
+    def start(self, peers: str, *schedules: DeclaredSchedule, **fields: Any) -> None:
+        info = replace(PeerDescriptor("", 1, ("h",), schedules=schedules), **fields)
         for peer in peers:
             incarnation = self.incarnations[peer] = self.incarnations.get(peer, 0) + 1
-            self.done(OpenSession(peer, incarnation, TTL_MS, PeerDescriptor("", 1, ("h",), schedules=schedules)))
+            self.done(OpenSession(peer, incarnation, TTL_MS, info))
         check_invariants(self.machine)
 
-    def stop(self, peer: str) -> None:
-        self.done(CloseSession(peer, self.incarnations[peer]))
+    def stop(self, peers: str) -> None:
+        """Stop peers together, and let the leader notice their absence."""
+        for peer in peers:
+            self.done(CloseSession(peer, self.incarnations[peer]))
+        self.done(ExpireDeclarations())
 
     def compute_next(self) -> None:
         self.done(FireSchedule("default", "report", self.schedule.generation, 0, 0, NEXT_MS, id_of(99)))
@@ -80,7 +87,8 @@ def test_old_code_cannot_undo_a_rolling_deploy_but_a_rollback_can(log: Deploys) 
     log.start("b", definition(2))
     assert (log.version, log.schedule.generation) == (2, generation)
     log.start("a", definition(1))
-    log.start("b", definition(2))
+    assert log.version == 2
+    log.start("b", definition(1))
     assert log.version == 1
 
 
@@ -114,38 +122,31 @@ def test_schedule_is_deleted_when_the_last_peer_stops_declaring_it(log: Deploys)
     assert log.machine.live_bytes == 0
 
 
-def test_offline_member_keeps_its_declaration_unless_it_missed_the_removal(log: Deploys) -> None:
+def test_offline_peer_keeps_its_schedule_unless_it_missed_the_removal(log: Deploys) -> None:
+    log.stop("abc")
+    assert (log.version, log.schedule.declared_by) == (1, ["a", "b", "c"])
     log.start("a")
-    log.stop("c")
-    log.done(ExpireDeclarations("c", is_member=True))
-    assert [source.peer for source in log.schedule.sources] == ["b", "c"]
-    log.start("b")
-    assert log.version == 1
-    log.done(ExpireDeclarations("c", is_member=True))
     assert log.version is None
 
 
-def test_removal_does_not_revive_the_older_definition_of_an_offline_peer(log: Deploys) -> None:
-    log.stop("c")
-    log.start("ab", definition(2))
-    log.start("ab")
-    assert log.version == 2
-
-
-def test_paused_schedule_is_kept_for_an_offline_member_but_not_for_a_removed_peer(log: Deploys) -> None:
-    log.done(PauseSchedule("default", "report"))
-    log.stop("c")
-    log.start("ab")
-    log.done(ExpireDeclarations("c", is_member=True))
+def test_peers_without_the_application_withdraw_nothing(log: Deploys) -> None:
+    log.start("abcd", has_application=False)
     assert log.version == 1
-    log.done(ExpireDeclarations("c", is_member=False))
+
+
+def test_newer_code_with_the_handler_withdraws_the_schedule_of_absent_peers(log: Deploys) -> None:
+    log.start("w", handlers=("other",), application="reports")
+    log.stop("abc")
+    assert log.version == 1
+    log.start("x", application="shop")
     assert log.version is None
 
 
-def test_expiry_has_no_effect_on_a_peer_that_has_returned(log: Deploys) -> None:
-    log.start("ab")
-    log.done(ExpireDeclarations("c", is_member=False))
-    assert log.version == 1
+def test_schedule_can_be_deleted_once_no_live_peer_declares_it(log: Deploys) -> None:
+    log.stop("abc")
+    log.rejected(SetSchedule("default", "report", definition(5).spec, NEXT_MS), "declared_in_code", "name")
+    log.done(DeleteSchedule("default", "report"))
+    assert log.version is None
 
 
 def test_clients_cannot_replace_or_delete_a_declared_schedule(log: Deploys) -> None:

@@ -9,10 +9,12 @@ import pytest
 from structlog.testing import capture_logs
 
 from quorate.consensus.fsm.records.resources import Breaker
+from quorate.consensus.protocol.commands import CloseSession, OpenSession, PeerDescriptor
 from quorate.consensus.protocol.ports import Disk
 from quorate.consensus.status import ReadinessCheck
 from quorate.node.damaged_files import DamagedFiles
 from quorate.node.http import HttpSettings
+from quorate.node.http.cluster.problems import WORKER_START_MS
 from quorate.node.http.monitoring.monitor import RECENT_S
 from quorate.node.http.monitoring.runbooks import RUNBOOKS
 from quorate.node.http.settings import HostStatus
@@ -218,3 +220,13 @@ async def test_ready_peer_warns_of_tasks_without_a_handler_but_names_none(site: 
     async with site.http.get("/readyz") as response:
         assert response.status == 200
         assert (await response.text()).splitlines() == ["[!]no_suitable_peer: Tasks have no suitable peer", "ok"]
+
+
+async def test_tasks_that_wait_for_workers_are_reported_only_after_a_while(site: Site) -> None:
+    site.peer._apply(OpenSession("b", 1, 5_000, PeerDescriptor("", 1, (), has_application=False)))
+    site.peer._apply(OpenSession("worker", 1, 5_000, PeerDescriptor("", 1, ("shop.pack",), application="shop")))
+    site.peer._apply(CloseSession("worker", 1))
+    site.peer.put(handler="shop.pack")
+    assert await problems(site) == {}
+    site.peer.advance_time(WORKER_START_MS / 1000 + 1)
+    assert (await problems(site))["no_suitable_peer"] == "1 task of shop.pack cannot start."

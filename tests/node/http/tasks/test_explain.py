@@ -144,9 +144,7 @@ async def test_estimates_start_time_when_all_peers_are_busy(site: Site) -> None:
 async def test_explains_missing_handler(site: Site) -> None:
     data = await explain(site, site.peer.put(handler="shop.pack"))
     assert (data["reason"], data["blocked_by"]["reason"]) == ("no_suitable_peer", "no_suitable_peer")
-    assert (
-        "no live peer has the handler 'shop.pack'; start a peer that has it".capitalize()[1:] in data["explanation"][1:]
-    )
+    assert "No worker has the handler 'shop.pack'; start a worker or a peer that has it" in data["explanation"]
 
 
 async def test_explains_unmet_requirements_per_peer(site: Site) -> None:
