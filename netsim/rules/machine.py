@@ -108,6 +108,8 @@ class Outcomes(Rule):
         is_new = op.incarnation == incarnation and op.number not in numbers
         self.require(is_new, "operation {} of peer {} is applied again, or after a restart", op.number, op.peer)
         numbers.add(op.number)
+        if isinstance(command, c.ForgetPeer) and command.peer not in self.model.sessions:
+            self._operations.pop(command.peer, None)
         self.end_step()
         self._sessions.note_activity(op.peer, op.incarnation)
         if isinstance(command, c.IdempotentCommand):
