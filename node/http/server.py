@@ -131,7 +131,7 @@ def create_server(  # noqa: PLR0913 - one parameter for each dependency
         failures: Groups recently failed tasks. By default they are listed through `history`, which suits a small one.
         host_status: Reports on the peer's workers and certificates.
         reload: Reloads the application. Without it, the server rejects such requests.
-        worker_links: Carries the connections of workers. A peer that has `settings.join_issuer` needs it.
+        worker_links: Carries the connections of workers. Without it, the server rejects them.
     """
     loop = asyncio.get_running_loop()
     admission = AdmissionControl(settings.limits, loop, peer.now)

@@ -24,7 +24,7 @@ import structlog
 from quorate.node import process
 from quorate.node.admin.join import RETRY_INTERVAL_S, Admission, JoinError, NotAdmittedError, request_admission
 from quorate.node.config import Address, ClusterConfig, ConfigError, worker
-from quorate.node.http.cluster.join_tokens import ID_ALPHABET
+from quorate.node.http.cluster.join_tokens import ID_ALPHABET, TOKEN
 from quorate.node.system.build import BUILD
 from quorate.node.system.logs import LogSettings
 from quorate.node.temporary.node import VERSION_HINT, RejectedError, RemovedError, TemporaryNode
@@ -59,6 +59,9 @@ def run(options: WorkerOptions, logging: LogSettings) -> int:
         StartupError: The application or the environment is faulty.
     """
     config = worker.configure(options.modules, options.settings)
+    if not TOKEN.fullmatch(options.token):  # Its form decides whether the worker uses TLS.
+        hint = "Check that it is complete, or create one with `quorate member join-token create --worker`."
+        raise JoinError("the token does not have the form of a join token, which begins with `quorate_join_`", hint)
     if options.http is not None and not options.http.is_loopback and not config.insecure:
         fix = "add `--set insecure=true` if anyone who can reach the port may read the probes and metrics"
         raise ConfigError([config.source.problem("--http", f"{options.http} is not a loopback address", fix)])

@@ -108,8 +108,8 @@ class WorkerSocket(web.WebSocketResponse):
 
 @route(api.WORKER_LINK)
 async def open_worker_link(service: HttpService, request: HttpRequest, query: WorkerLinkQuery) -> web.StreamResponse:
-    require_issuer(service)
-    assert service.worker_links is not None  # Both exist only on a real peer.
+    if service.worker_links is None:
+        raise ProblemError(409, "join_disabled", "this peer is simulated, so workers cannot connect to it")
     presented = request.headers.get(api.JOIN_TOKEN_HEADER, "")
     # A known token needs no quorum, so that the workers are connected by the time that a leader is elected.
     if find_token(service, presented) is None:

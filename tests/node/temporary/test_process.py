@@ -53,8 +53,15 @@ def test_setting_that_a_worker_cannot_have_is_rejected_by_name(key: str) -> None
         worker.configure(["shop"], {key: "1"})
 
 
+def test_bearer_token_is_rejected_before_it_is_sent(tmp_path: Path) -> None:
+    with pytest.raises(JoinError, match="form of a join token"):
+        run(WorkerOptions(["shop"], ("127.0.0.1:1",), "quorate_abc", {}, None, tmp_path), DEFAULT_LOGGING)
+
+
 def test_probes_beyond_loopback_need_insecure(tmp_path: Path) -> None:
-    options = WorkerOptions(["shop"], ("127.0.0.1:1",), "token", {}, Address("0.0.0.0", 8101), tmp_path)
+    options = WorkerOptions(
+        ["shop"], ("127.0.0.1:1",), f"quorate_join_abcdef.{'s' * 43}", {}, Address("0.0.0.0", 8101), tmp_path
+    )
     with pytest.raises(ConfigError, match="insecure=true"):
         run(options, DEFAULT_LOGGING)
 
