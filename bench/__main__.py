@@ -31,6 +31,7 @@ from bench.cases.start_latency import start_latency
 from bench.cases.takeover import takeover
 from bench.cases.testing_modes import testing_modes
 from bench.cases.transactions import transactions
+from bench.cases.workers import worker_churn, worker_count, worker_start
 from bench.cases.workflows import restart_backlog, sleeping_workflows, timer_storm, workflow_length
 from bench.measurement import HEADER, Measurement, format_row, to_json
 
@@ -53,6 +54,9 @@ CASES: dict[str, Case] = {
     "start-latency": start_latency,
     "contention": contention,
     "group-size": group_size,
+    "worker-churn": worker_churn,
+    "worker-count": worker_count,
+    "worker-start": worker_start,
     "shard-cpu": shard_cpu,
     "shard-traffic": shard_traffic,
     "forwarding": forwarding,
@@ -67,7 +71,7 @@ CASES: dict[str, Case] = {
 @click.command()
 @click.argument("cases", nargs=-1, type=click.Choice(list(CASES)))
 @click.option("--quick", is_flag=True, help="Use shorter, less precise runs.")
-@click.option("--size", type=click.IntRange(1), help="The number of workflows in sleeping-workflows and timer-storm.")
+@click.option("--size", type=click.IntRange(1), help="The number of workflows, workers or tasks. See README.md.")
 @click.option(
     "-o", "--output", type=click.Path(dir_okay=False, path_type=Path), help="Also write the results to this JSON file."
 )

@@ -1,6 +1,7 @@
 """A cluster of local peer processes for benchmarks, with default settings and fsync enabled."""
 
 import http.client
+import os
 import shutil
 import signal
 import subprocess
@@ -16,7 +17,7 @@ import msgspec
 
 from quorate.netsim.live.network.links import LoopbackNetwork
 from quorate.netsim.live.network.ports import free_ports
-from quorate.platforms.launcher import ProcessLauncher
+from quorate.platforms.launcher import QUORATE_COMMAND, ProcessLauncher
 
 IDS = ("a", "b", "c")
 READY_TIMEOUT_S = 60.0
@@ -59,6 +60,7 @@ class BenchCluster:
     ) -> None:
         self.peers = peers
         self.shards = dict(shards or {})
+        self._worker_token = ""
         self._bind = bind
         self._settings = dict(settings or {})
         self._network = network
@@ -120,6 +122,27 @@ class BenchCluster:
         process = self.processes.start(name, command, **pipes)
         if self._module is INSTRUMENTED:
             self._instrumented[name] = process
+
+    def start_worker(self, name: str, modules: Sequence[str], variables: Mapping[str, str] | None = None) -> None:
+        """Start `quorate worker` with the label `name` and further environment variables. `kill` and `stop` end it."""
+        if not self._worker_token:
+            _, body = self.request(self.peers[0], "POST", "/v1/cluster/join-tokens", {"role": "worker"})
+            self._worker_token = msgspec.json.decode(body)["token"]
+        options = ["--endpoints", ",".join(self.urls), "--dir", str(self.directory), "--set", f"labels.name={name}"]
+        environment = {**os.environ, **(variables or {}), "QUORATE_JOIN_TOKEN": self._worker_token}
+        self.processes.start(name, [*QUORATE_COMMAND, "worker", *modules, *options], env=environment)
+
+    def wait_for_worker(self, name: str) -> None:
+        try:
+            wait_until(lambda: "] serving " in self.processes.read_log(name), READY_TIMEOUT_S, f"worker {name} ready")
+        except TimeoutError as error:
+            error.add_note(f"end of the worker's log:\n{self.processes.read_log(name)[-LOG_TAIL_CHARS:]}")
+            raise
+
+    @property
+    def workers(self) -> list[str]:
+        """The names of the workers whose processes are running."""
+        return [name for name in self.processes if name not in self.peers and self.processes.exit_code(name) is None]
 
     def kill(self, name: str) -> None:
         """Kill a peer with SIGKILL."""

@@ -25,7 +25,7 @@ class Usage(NamedTuple):
 
     duration_s: float
     cpu_s: dict[str, float]
-    """CPU time of each peer, including its workers."""
+    """CPU time of each peer and each worker, including its child processes."""
     raft_bytes: float
 
     @property
@@ -59,7 +59,8 @@ class UsageMeter:
         return Usage(duration_s, cpu_s, (bytes_by_connection(self._cluster.raft_ports.values()) - self._bytes).total())
 
     def _read_cpu_s(self) -> dict[str, float]:
-        return {name: precise_cpu_s_of_tree(self._cluster.processes[name].pid) for name in self._cluster.peers}
+        cluster = self._cluster
+        return {name: precise_cpu_s_of_tree(cluster.processes[name].pid) for name in (*cluster.peers, *cluster.workers)}
 
 
 def measure_idle(clusters: Sequence[BenchCluster], duration_s: float) -> list[Usage]:

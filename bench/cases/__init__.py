@@ -14,7 +14,8 @@ class BenchOptions(msgspec.Struct, frozen=True):
     Attributes:
         directory: Directory for the peers' data, on the disk that is being measured.
         quick: Whether to use shorter runs. The results must meet the same performance targets.
-        size: The number of workflows in the cases `sleeping-workflows` and `timer-storm`, or None for their default.
+        size: The number of workflows in the cases `sleeping-workflows` and `timer-storm`, of workers in
+            `worker-churn` or of finished tasks in `worker-start`, or None for their default.
     """
 
     directory: Path

@@ -72,22 +72,27 @@ MIX = ("long", *["short"] * 8, "workflow", *["short"] * 9, "workflow")
 
 
 class SteadyLoad:
-    """Submits tasks from a thread until it is closed."""
+    """Submits tasks from a thread until it is closed. Each gets its name and the time of its submission."""
 
-    def __init__(self, client: quorate.Client) -> None:
+    def __init__(self, client: quorate.Client, application: str, mix: Sequence[str]) -> None:
+        self.names: list[str] = []
         self.handles: list[quorate.Handle[Any]] = []
         self.failed_count = 0
         self.longest_submit_s = 0.0
         self._client = client
+        self._application = application
+        self._mix = mix
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
     def _run(self) -> None:
-        for number, handler in enumerate(itertools.cycle(MIX)):
+        for number, handler in enumerate(itertools.cycle(self._mix)):
+            name = f"{handler}-{number}"
             began_at = time.monotonic()
             try:
-                self.handles.append(self._client.submit(f"reloads.{handler}", f"{handler}-{number}", began_at))
+                self.handles.append(self._client.submit(f"{self._application}.{handler}", name, began_at))
+                self.names.append(name)
             except quorate.QuorateError:
                 self.failed_count += 1
             self.longest_submit_s = max(self.longest_submit_s, time.monotonic() - began_at)
@@ -117,7 +122,7 @@ def _measure(directory: Path, peers: Sequence[str], count: int) -> Iterator[Meas
     cluster = BenchCluster(directory, modules=["reloads_app"], peers=peers)
     # The peers find the module in their working directory.
     with chdir(directory), cluster, quorate.Client(cluster.urls) as client, monitor_host(directory) as monitor:
-        load = SteadyLoad(client)
+        load = SteadyLoad(client, "reloads", MIX)
         unexpected_count = 0
         try:
             for version in range(1, count + 1):
