@@ -148,7 +148,9 @@ class Dialer:
                     yield websocket
                 finally:
                     with suppress(TimeoutError):  # The close frame waits behind data that nobody may read.
-                        await asyncio.wait_for(websocket.close(), CLOSE_TIMEOUT_S)
+                        # On Python 3.11, `wait_for` could swallow the cancellation for which `close` waits.
+                        async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                            await websocket.close()
 
     async def _run(self, peer: PeerId, websocket: aiohttp.ClientWebSocketResponse) -> None:
         link = WebSocketLink(websocket, self._transport_settings)
