@@ -199,7 +199,11 @@ class ManualTransfers:
             return inf
         if self._replica.raft.leader is None:  # The election of a leader triggers a step.
             return min([pending.deadline for pending in self._pending.values()])
-        return min([min(pending.check_at, pending.deadline) for pending in self._pending.values()])
+        return min([min(self._check_time(pending), pending.deadline) for pending in self._pending.values()])
+
+    def _check_time(self, pending: PendingTransfer) -> float:
+        """Return when to examine a request again. A transfer in progress waits for the target's flushes."""
+        return pending.check_at + (self._replica.raft.flush_allowance_s if pending.sent_to else 0.0)
 
     def _advance(self, number: int, pending: PendingTransfer, now: float) -> Outcome | None:
         raft = self._replica.raft
@@ -211,7 +215,7 @@ class ManualTransfers:
         if now >= pending.deadline:
             unknown = Unknown("the leadership transfer did not finish before the timeout")
             return unknown if pending.sent_to else Refused("no_quorum", "the cluster has no leader")
-        if leader is None or now < pending.check_at:
+        if leader is None or now < self._check_time(pending):
             return None
         if pending.sent_to == (leader, term):
             return Unknown(f"{leader} is still the leader after the transfer request")

@@ -8,6 +8,8 @@ Invariants:
   election timeout after hearing from a leader.
 - A vote is sent only after it is durable. Each voter counts once, and only with the disk named in the configuration.
 - A higher term is always adopted.
+- A peer neither starts nor grants a pre-vote while it flushes a new term or vote. An election that waits for a majority
+  of the disks is therefore not interrupted, however slow they are.
 """
 
 from math import inf
@@ -26,6 +28,9 @@ class ElectionManager(RaftComponent):
         self._won_term = 0
         self._vote_terms: dict[PeerId, int] = {}
         """The latest term in which each voter's vote was delivered to PySyncObj."""
+        self._unflushed_changes = 0
+        """The number of changes to the term or the vote that are not on disk yet."""
+        self._slow_flush_ended_at = -inf
         self.heard_leader_at = -inf
         self.withdrawn = False
         """Whether this peer has stopped campaigning until its next restart."""
@@ -50,7 +55,7 @@ class ElectionManager(RaftComponent):
     def _start_pre_vote(self, now: float) -> None:
         """Start a pre-vote round, unless the previous one is still open."""
         state = self._state
-        if now < self._retry_at or not self._is_fit_to_lead:
+        if now < self._retry_at or self._unflushed_changes or not self._is_fit_to_lead:
             return
         self._retry_at = now + self._engine.random_timeout()
         if self._state.forks.voter_ahead:
@@ -65,7 +70,7 @@ class ElectionManager(RaftComponent):
 
     def wake_at(self) -> float:
         """Return the next election timeout of a peer that is not the leader."""
-        if not self._is_fit_to_lead:
+        if self._unflushed_changes or not self._is_fit_to_lead:
             return inf
         return max(self._state.election_at, self._retry_at)
 
@@ -78,15 +83,35 @@ class ElectionManager(RaftComponent):
         self.heard_leader_at = self._clock.monotonic()
         self._round_term = self._won_term = 0
 
+    def pause_until_durable(self) -> None:
+        """Stay out of pre-votes until the term and the vote, which have just changed, are on disk.
+
+        The other peers learn of a vote only after its flush. If that took longer than a heartbeat, they get a whole
+        election timeout to act on it.
+        """
+        began_at = self._clock.monotonic()
+        self._unflushed_changes += 1
+        self._round_term = self._won_term = 0
+
+        def resume() -> None:
+            now = self._clock.monotonic()
+            self._unflushed_changes -= 1
+            if now - began_at > self._settings.heartbeat_s:
+                self._slow_flush_ended_at = now
+                self._retry_at = now + self._engine.random_timeout()
+
+        self._gate.when_durable(resume)
+
     # --- messages
 
     def on_pre_vote(self, sender: PeerId, message: PreVote) -> None:
         state = self._state
-        leader_is_active = self._clock.monotonic() - self.heard_leader_at < self._settings.election_min_s
+        quiet_s = self._clock.monotonic() - max(self.heard_leader_at, self._slow_flush_ended_at)
         granted = (
             self._may_support(sender, message)
             and not state.leading
-            and not leader_is_active
+            and not self._unflushed_changes
+            and quiet_s >= self._settings.election_min_s
             and message.term > state.term
             and self._is_up_to_date(message)
         )
@@ -101,6 +126,7 @@ class ElectionManager(RaftComponent):
 
     def on_request_vote(self, sender: PeerId, message: RequestVote) -> None:
         state = self._state
+        before = state.term, self._log.wal.vote
         # PySyncObj does not repeat its vote for the same candidate (defect L3).
         repeated = message.term == state.term and self._log.wal.vote == sender
         if self._may_support(sender, message) and (repeated or self._engine.on_request_vote(sender, message)):
@@ -108,6 +134,8 @@ class ElectionManager(RaftComponent):
             self._gate.send(sender, RequestVoteReply(message.term, granted=True))
         else:
             self._wire.send(sender, RequestVoteReply(state.term, granted=False))
+        if (state.term, self._log.wal.vote) != before:
+            self.pause_until_durable()
 
     def _may_support(self, candidate: PeerId, message: PreVote | RequestVote) -> bool:
         is_behind = self._state.forks.voter_ahead_of(message.last_term, message.last_index) is not None
@@ -135,6 +163,7 @@ class ElectionManager(RaftComponent):
             return False
         self._failpoints.hit("term.adopt")
         self._engine.adopt_term(term)
+        self.pause_until_durable()
         return True
 
     def _is_up_to_date(self, message: PreVote) -> bool:

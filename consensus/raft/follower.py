@@ -131,7 +131,10 @@ class RaftFollower(RaftComponent):
         self.ack_pending = self.is_deferred = False
         self._failpoints.hit("send.reject")
         reply = self._reply(ok=False, match=resume_after, epoch=self._epoch, probe=self._probe)
-        self._gate.send(sender, reply)
+        if self._log.flushed_term == self._state.term:
+            self._wire.send(sender, reply)  # It acknowledges nothing, and a slow flush would fail check-quorum.
+        else:
+            self._gate.send(sender, reply)
 
     def send_ack(self, now: float) -> None:
         """Acknowledge the entries that match the leader's log, once they are flushed.

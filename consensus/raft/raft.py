@@ -368,6 +368,7 @@ class Raft(RaftCore):
                 self._tick_leader(now)
         elif now > self.election_at and not self._postpone_election(now) and self.elections.run_pre_vote(now):
             self.engine.tick_follower()
+            self.elections.pause_until_durable()
         if self.applied_index < self.commit_index and not self.applier.is_halted:
             self._apply_committed(now)
         if self.leading:

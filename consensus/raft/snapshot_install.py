@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from quorate.consensus.protocol.messages import SnapshotChunk, SnapshotReply
 from quorate.consensus.protocol.ports import NoDescriptorError, PeerId, Remove, Rename, Sync, Write
@@ -145,6 +146,10 @@ class SnapshotReceiver(RaftComponent):
     def _reply(self, sender: PeerId, message: SnapshotChunk, index: int, received: int) -> None:
         reply = SnapshotReply(self._state.term, index, received, self._voters.voter, message.epoch, message.probe)
         self._gate.send(sender, reply)
+        is_held_up = self._clock.monotonic() - self._gate.flushing_since > self._settings.heartbeat_s
+        if is_held_up and self._log.flushed_term == self._state.term:
+            # A slow flush would fail the leader's check-quorum. A reply about index 0 acknowledges nothing.
+            self._wire.send(sender, replace(reply, index=0, received=0))
 
     def discard_before(self, index: int) -> bool:
         """Delete an interrupted transfer of a snapshot from before an applied index. Return whether none is left."""

@@ -1,7 +1,7 @@
 """Leadership transfer (Raft thesis, section 3.10).
 
 Invariant: the target of a transfer receives `TimeoutNow` only once it has the whole log. Proposals pause for at most
-one election timeout so that it can catch up.
+one election timeout so that it can catch up, plus the time that a write takes on the leader's disk.
 """
 
 from math import inf
@@ -18,7 +18,7 @@ class LeadershipTransfer(RaftComponent):
         self._replication = replication
         self.target: PeerId | None = None
         """The successor, while a transfer is in progress."""
-        self._deadline = 0.0
+        self._began_at = 0.0
 
     def begin(self, to: PeerId | None, now: float) -> bool:
         """Start a transfer to `to`, or to the most up-to-date voter if it is None. Return whether it started."""
@@ -35,13 +35,13 @@ class LeadershipTransfer(RaftComponent):
         self.target = max(candidates, key=lambda peer: self._replication.progress[peer].match)
         self._state.busy = True
         self._replication.expedite(None)
-        self._deadline = now + self._settings.election_min_s
+        self._began_at = now
         return True
 
     def step(self, now: float) -> None:
         if self.target is None:
             return
-        if now > self._deadline:
+        if now > self.wake_at():
             self.target = None
         elif self._replication.progress[self.target].match == self._state.last_index:
             self._failpoints.hit("transfer.send")
@@ -64,4 +64,7 @@ class LeadershipTransfer(RaftComponent):
             self._wire.send(max(silent, key=lambda peer: progress[peer].match), TimeoutNow(self._state.term))
 
     def wake_at(self) -> float:
-        return inf if self.target is None else self._deadline
+        """Return the time at which the transfer is abandoned."""
+        if self.target is None:
+            return inf
+        return self._began_at + self._settings.election_min_s + self._state.flush_allowance_s

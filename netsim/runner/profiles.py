@@ -215,8 +215,16 @@ _RANGES = {
         fault_interval_s=(0.2, 0.6),
     ),
     "unhealthy-leaders": Profile(
-        faults={"starve": 2.0, "disk_slow": 2.0, "disk_hang": 2.0, "transfer": 0.5, "kill": 0.5, "partition": 0.3},
-        always=("starve", "disk_slow", "disk_hang"),
+        faults={
+            "starve": 2.0,
+            "disk_slow": 2.0,
+            "disk_hang": 2.0,
+            "transfer": 0.5,
+            "kill": 0.5,
+            "partition": 0.3,
+            "slow_failover": 1.5,
+        },
+        always=("starve", "disk_slow", "disk_hang", "slow_failover"),
         seconds=20.0,
         rate=(8.0, 12.0),
         fault_interval_s=(1.5, 4.0),

@@ -29,6 +29,9 @@ from quorate.consensus.raft.core.state import RaftState, Roster
 from quorate.consensus.raft.core.voters import VoterEligibility
 from quorate.consensus.storage.wal_format import position
 
+MAX_ALLOWANCE_TIMEOUTS = 5
+"""The limit of `flush_allowance_s`, in maximum election timeouts."""
+
 
 @dataclass(kw_only=True, eq=False)
 class RaftCore(RaftState):
@@ -128,6 +131,11 @@ class RaftCore(RaftState):
     def sustained_flush_ms(self) -> int:
         """The duration of the fastest of the last few flushes, which one slow flush does not affect."""
         return int(min(self.gate.recent_flushes_s) * 1000)
+
+    @property
+    def flush_allowance_s(self) -> float:
+        """The time that a write needs on a disk like this peer's: the flush in progress, and then its own."""
+        return min(2 * self.flush_ms / 1000, MAX_ALLOWANCE_TIMEOUTS * self.settings.election_max_s)
 
     def unapplied_entries(self) -> list[bytes]:
         """Return the state machine's entries after the applied index, including those not known to be committed."""

@@ -56,6 +56,15 @@ def slow_down(fault: ActiveFault) -> None:
         fault.add(host.disk.added_s, fault.amount_or(0.05))
 
 
+def fail_over_slowly(fault: ActiveFault) -> None:
+    """Add `amount` seconds (default 1) to every flush of all peers, kill the leader, and restart it after `for_s`."""
+    for host in fault.hosts:
+        fault.add(host.disk.added_s, fault.amount_or(1.0))
+    if (leader := fault.world.leader()) is not None:
+        fault.keep_down(leader.id)
+        fault.world.kill(leader.id)
+
+
 def hang(fault: ActiveFault) -> None:
     """Keep flushes from completing until the fault ends. With `amount: history`, only the task history hangs."""
     for host in fault.hosts:

@@ -121,6 +121,7 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "bit_rot": FaultKind(disks.flip_bits, (0.0, 1.0), _count(1, 9)),
     "blob_rot": FaultKind(disks.damage_blobs, None, _count(1, 9)),
     "disk_slow": FaultKind(disks.slow_down, (0.3, 3.0), _seconds(0.005, 0.3, 4, MAX_DELAY_S)),
+    "slow_failover": _on_cluster(disks.fail_over_slowly, (4.0, 12.0), _seconds(0.3, 2.0, limit=MAX_DELAY_S)),
     "disk_hang": FaultKind(disks.hang, (0.5, 9.0), _either("history", 0.25, "all")),
     "disk_error": FaultKind(disks.fail, (0.1, 2.0)),
     "disk_full": FaultKind(disks.fill, (0.3, 2.0), _either("enospc", 0.5, "floor")),
