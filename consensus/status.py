@@ -83,7 +83,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
 STALE_READY_INTERVALS = 3
 """A peer fails its readiness check after this many times `max_silence_s` without contact with a leader."""
 LAG_READY = 10_000
-"""The number of committed but unapplied log entries at which a peer fails its readiness check."""
+"""The number of committed but unapplied log entries at which a peer with a session fails its readiness check."""
 
 
 def status_of(
@@ -117,7 +117,8 @@ def status_of(
                 unreachable=links.get(member),
             )
         )
-    lag = raft.commit_index - raft.applied_index
+    lag = raft.lag
+    is_behind = lag >= LAG_READY or (lag > 0 and proctor.is_catching_up(replica.now()))
     session_ok = proctor.trusted(replica.now())
     quarantined = replica.divergence.quarantined
     hung = f"a write to the data disk has not completed for {raft.flush_ms / 1000:,.1f} s"
@@ -126,7 +127,7 @@ def status_of(
         "quorum": _check_quorum(raft, silent_s, replica.settings.max_silence_s, island.members),
         "member": _check_membership(raft, replica.superseded),
         "applied": ReadinessCheck(
-            lag < LAG_READY and not replica.undecodable,
+            not is_behind and not replica.undecodable,
             replica.undecodable or f"{lag} committed log entries are not applied yet",
         ),
         "session": ReadinessCheck(session_ok, "trusted" if session_ok else "this peer has no valid session"),

@@ -51,7 +51,7 @@ class StartupReporter:
         else:
             checks = {**status.checks, "workers": workers}
             waiting_for = "; ".join(f"{name}: {check.detail}" for name, check in checks.items() if not check.ok)
-        lag = next((member.replication_lag for member in status.members if member.id == status.peer), None)
+        lag = self._peer.raft.lag
         log.info(phase, state=phase if phase == "island" else self._state, lag=lag, waiting_for=waiting_for)
 
     def _phase(self, now: float) -> str:

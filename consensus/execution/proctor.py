@@ -7,6 +7,8 @@ Invariants:
   session before the cluster can reassign the peer's tasks.
 - The peer sends the next keepalive only after it has applied the log up to the leader's answer to the previous one. A
   peer that cannot flush or apply the log therefore loses its session.
+- A peer without a lease opens its session only once it has caught up with the log. It could not renew the session
+  before that, so the cluster would record a failure.
 - Wall clocks are never compared.
 """
 
@@ -58,6 +60,7 @@ class Proctor:
         """Whether this process has opened a session, which shows that it has caught up with the log."""
         self._open = False
         self._in_flight = False
+        self._awaits_log = False
         self._closing = False
         self._trusted_until = -inf
         self._was_trusted = False
@@ -70,6 +73,14 @@ class Proctor:
 
     def trusted(self, now: float) -> bool:
         return now < self._trusted_until
+
+    def is_catching_up(self, now: float) -> bool:
+        """Return whether this peer has no lease, and its state is too old to keep one.
+
+        A lease must last until the next keepalive is confirmed, so it covers two delays in applying the log.
+        """
+        raft = self._replica.raft
+        return not self.trusted(now) and (raft.is_replaying or now - raft.current_at > self._settings.session_ttl_s / 2)
 
     @property
     def is_advertised(self) -> bool:
@@ -136,7 +147,10 @@ class Proctor:
         deadline = now + TIMEOUT_TTLS * self._settings.session_ttl_s
         if self._open and (is_due or self._has_grown):
             self._update_session(deadline)
-        if not is_due:
+        self._awaits_log = is_due and not self._open and self.is_catching_up(now)
+        if self._awaits_log:
+            self._replica.ticker.request_tick()  # Check again after every step that may have applied entries.
+        if not is_due or self._awaits_log:
             return
         self._in_flight = True
         self._next_at = now + self._settings.session_renew_s
@@ -150,9 +164,6 @@ class Proctor:
         id_key = b"" if replica.machine.id_key else replica.ports.id_key
         ttl_ms = int(self._settings.session_ttl_s * 1000)
         shard = None if is_temporary(self._settings.me) else self._settings.shard_identity(replica.raft.lineage.root)
-        if shard is not None and not replica.raft.bootstrapped:  # The Raft group has no ID yet.
-            self._on_renewal(now, info, is_renewed=False)
-            return
         command = OpenSession(
             self._settings.me, replica.proposer.incarnation, ttl_ms, info, id_key, shard, self._settings.build
         )
@@ -229,5 +240,5 @@ class Proctor:
     def wake_at(self) -> float:
         if self.info is None or self._closing:
             return inf
-        wake = inf if self._in_flight else self._next_at
+        wake = inf if self._in_flight or self._awaits_log else self._next_at
         return self._trusted_until if self._was_trusted and self._trusted_until < wake else wake

@@ -452,6 +452,13 @@ class Raft(RaftCore):
         return self.applied_index >= self._leader_commit
 
     @property
+    def lag(self) -> int:
+        """The number of entries that are known to be committed, and that this peer has yet to receive or apply."""
+        incoming = self.snapshot_receiver.incoming
+        announced = 0 if self.leading or self.follower.leader_commit == inf else int(self.follower.leader_commit)
+        return max(0, max(self.committed, announced, incoming.key[0] if incoming else 0) - self.applied_index)
+
+    @property
     def _leader_commit(self) -> float:
         return max(self.commit_index, self.first_of_term) if self.leading else self.follower.leader_commit
 
@@ -486,12 +493,13 @@ class Raft(RaftCore):
     def replication_lag(self) -> dict[PeerId, int]:
         """Return the number of entries by which each member trails this leader. Empty on other peers.
 
-        A member that has acknowledged nothing in this term is omitted, because its log is unknown.
+        It counts the entries that a member lacks, or the committed ones that it has not applied if those are more. A
+        member that has acknowledged nothing in this term is omitted, because its log is unknown.
         """
         last = self.last_index
         progress = self.replication.progress
         return {
-            peer: last - progress[peer].match if peer in progress else 0
+            peer: progress[peer].count_lag(last, self.commit_index) if peer in progress else self.unapplied
             for peer in self.config.members
             if self.leading and (peer not in progress or progress[peer].is_known)
         }

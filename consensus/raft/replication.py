@@ -87,6 +87,9 @@ class FollowerProgress(msgspec.Struct, eq=False):
         """Whether the follower has acknowledged an entry or a part of a snapshot, so that `match` describes its log."""
         return self.match > 0 or (self.transfer is not None and self.transfer.acknowledged > 0)
 
+    def count_lag(self, last_index: int, commit_index: int) -> int:
+        return max(last_index - self.match, commit_index - self.applied)
+
     def new_epoch(self) -> None:
         self.epoch += 1
         self.confirmed = False
