@@ -67,6 +67,8 @@ from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, Stopp
 
 WAITING_LINGER_S = 0.1
 """How long a peer continues to ask for immediate commits after a client has waited for one."""
+EVENTS_PER_ENTRY = 2
+"""The number of events whose changes take about as long to replay as an entry without events."""
 
 
 class Peer:
@@ -518,6 +520,7 @@ class Peer:
         if applied.published:
             replica.reactor.wake_readers(applied.published)
         self.ports.history.advance(index)
+        self.raft.compaction.extra_entries += len(applied.events) / EVENTS_PER_ENTRY
         replica.compact_if_state_shrank()
         is_urgent = machine.claimable.has_news or machine.stopping or applied.journal_news or not machine.was_routine
         if is_urgent and self.raft.leading:

@@ -5,6 +5,7 @@ Invariants:
 - A snapshot captures the state at one applied index. It is written in chunks while entries continue to be applied, then
   flushed and renamed.
 - The pause after each chunk is proportional to the time it took, so other work continues at nearly full speed.
+- A snapshot is due once the log after the previous one would take long to replay, or is larger than that snapshot.
 - A snapshot never fills the disk, because a failed write stops the peer. One that does not fit is tried again later.
 - Older snapshots, segments and entries are deleted only after the new snapshot is durable. A snapshot is never deleted
   during its transfer, and the log after it is retained unless sending the newest snapshot would be cheaper.
@@ -31,11 +32,13 @@ snapshot for much longer.
 """
 CHUNKS_PER_WRITE = 4
 """The number of chunks per disk write. Log flushes wait for these writes, so they must be few and small."""
-SNAPSHOT_BYTES_PER_ENTRY = 1_024
-"""A snapshot above `snapshot_bytes` postpones the next one by one entry for every this many bytes.
+SMALL_SNAPSHOT_BYTES = 4 * 1024 * 1024
+"""After a larger snapshot, the number of entries until the next one grows in proportion to the size.
 
 A stream of small entries would otherwise rewrite a large state every `snapshot_entries` entries.
 """
+FIRST_INDEX = 2
+"""The index of the first entry that a leader appends."""
 MAX_POSTPONED_ENTRIES = 500_000
 MAX_POSTPONED_BYTES = 256 * 1024 * 1024
 """How far the log may grow beyond the point at which a postponed snapshot was due."""
@@ -99,8 +102,12 @@ class Compaction(RaftComponent):
         """For each older snapshot that has not been deleted yet, the number of WAL bytes written when it began."""
         self._newest_began = 0
         self._written_before = 0
+        self._began_index = 1
+        """The index of the latest snapshot, which may not be durable yet."""
+        self.extra_entries = 0.0
+        """The work of the entries after that index, in entries and apart from their number. `apply` adds to it."""
         self._due_index = self._due_bytes = 0
-        """The applied index and the number of WAL bytes at which the next snapshot is due."""
+        """The applied index, plus `extra_entries`, and the number of WAL bytes at which the next snapshot is due."""
         self._held: list[int] = []
         """Snapshots that a backup is reading."""
         self._rotation = (0, 0)
@@ -111,6 +118,7 @@ class Compaction(RaftComponent):
         self._written_before = self._newest_began = -backlog_bytes
         if header is not None:
             self.newest = (header.index, header.term, size)
+            self._began_index = header.index
         self._plan()
 
     def wake_at(self) -> float:
@@ -139,7 +147,7 @@ class Compaction(RaftComponent):
             self._due_index = 0
         if self.in_progress is None:
             applied = self._state.applied_index
-            is_due = applied >= self._due_index or self._log.wal.written_bytes >= self._due_bytes
+            is_due = applied + self.extra_entries >= self._due_index or self._log.wal.written_bytes >= self._due_bytes
             if is_due and applied > max(self.newest[0], 1) and self._log.has(applied) and self._may_start():
                 self._start()
         elif self._is_written and self._clock.monotonic() >= self.in_progress.next_at:
@@ -153,14 +161,14 @@ class Compaction(RaftComponent):
     @property
     def is_overdue(self) -> bool:
         """Whether the log has grown so long that no snapshot can be postponed any further."""
-        extra_entries = self._state.last_index - max(self._due_index, self.newest[0])
-        extra_bytes = self._log.wal.written_bytes - self._due_bytes
-        return extra_entries > MAX_POSTPONED_ENTRIES or extra_bytes > MAX_POSTPONED_BYTES
+        late_entries = self._state.last_index - max(self._due_index, self.newest[0])
+        late_bytes = self._log.wal.written_bytes - self._due_bytes
+        return late_entries > MAX_POSTPONED_ENTRIES or late_bytes > MAX_POSTPONED_BYTES
 
     def _plan(self) -> None:
-        index, _, size = self.newest
-        extra_entries = max(0, size - self._settings.snapshot_bytes) // SNAPSHOT_BYTES_PER_ENTRY
-        self._due_index = 0 if self._requested else (index or 1) + self._settings.snapshot_entries + extra_entries
+        size = self.newest[2]
+        entries = self._settings.snapshot_entries * max(size, SMALL_SNAPSHOT_BYTES) // SMALL_SNAPSHOT_BYTES
+        self._due_index = 0 if self._requested else self._began_index + entries
         self._due_bytes = self._written_before + max(size, self._settings.snapshot_bytes)
 
     def _start(self) -> None:
@@ -171,6 +179,8 @@ class Compaction(RaftComponent):
         self.in_progress = _PendingSnapshot(header, self._begin_snapshot(), now, free_bytes)
         self._state.busy = True
         self._written_before = self._log.wal.written_bytes
+        self._began_index = index
+        self.extra_entries = 0.0
         self._requested = False
         self._plan()
         self._failpoints.hit("snapshot.begin")
@@ -233,6 +243,7 @@ class Compaction(RaftComponent):
     def cancel(self) -> None:
         """Discard the snapshot in progress and any request for one, because the state is wrong."""
         self._requested = False
+        self._began_index = max(self.newest[0], 1)
         self._plan()
         self.abandon()
 
@@ -254,6 +265,9 @@ class Compaction(RaftComponent):
             return
         if self.newest[0]:
             self._superseded[self.newest[0]] = self._newest_began
+        if header.index > self._began_index:  # The leader has sent it.
+            self._began_index = header.index
+            self.extra_entries = 0.0
         self._newest_began = self._written_before
         self.newest = (header.index, header.term, size)
         self.lacks_room = False
@@ -308,8 +322,11 @@ class Compaction(RaftComponent):
         return replay_bytes <= 2 * max(self.newest[2], self._settings.keep_bytes)
 
     def _compaction_floor(self, covered: int) -> int:
-        """Return the last index to discard, retaining some entries for slightly lagging followers."""
-        lowest = max(covered - self._settings.keep_entries, self._log.base_index)
+        """Return the last index to discard, retaining some entries for slightly lagging followers.
+
+        The first entry is never retained, so a member with an empty log gets the snapshot instead of a long replay.
+        """
+        lowest = max(covered - self._settings.keep_entries, self._log.base_index, min(covered, FIRST_INDEX))
         remaining_bytes = self._settings.keep_bytes
         for index in range(min(covered, self._state.last_index), lowest, -1):
             remaining_bytes -= len(self._log.entry(index)[0])

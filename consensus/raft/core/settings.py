@@ -6,8 +6,11 @@ from quorate.consensus.protocol.config import MIB, TimeoutsConfig
 class RaftSettings(TimeoutsConfig, frozen=True, kw_only=True):
     """The `timeouts` of the cluster file and the internal limits of Raft. Inconsistent timers raise `ValueError`."""
 
-    snapshot_entries: int = 50_000
-    """The number of entries that triggers a snapshot. The threshold is higher after a large snapshot."""
+    snapshot_entries: int = 6_000
+    """The number of entries that triggers a snapshot, and thus limits the replay after a restart.
+
+    An entry that does much work counts as several. The threshold is higher after a large snapshot.
+    """
     snapshot_bytes: int = 16 * MIB
     """The log growth that triggers a snapshot. The threshold is at least the size of the previous snapshot."""
     keep_entries: int = 10_000
