@@ -49,7 +49,7 @@ class LeaderClock:
 
     def __init__(self, machine: StateMachine, time: ClusterTime, host_ms: int, now: float) -> None:
         self._tolerance_ms = time.tolerance_ms
-        self._elapsed = time.last_known()
+        self._elapsed = max(1, time.last_known())  # Records use the time 0 for an event that has not happened.
         self._since = now
         self._stamp = machine.stamp
         self.adjustments = machine.adjustments

@@ -107,7 +107,7 @@ class MemberInfo(msgspec.Struct):
         running: Number of running attempts.
         version: Software version.
         raft: Address for peer traffic.
-        lag: Replication lag, in log entries. Null if the peer has not responded to the current leader.
+        lag: Missing or unapplied log entries. Null if the peer has not responded to the current leader.
         state: `serving`, `paused`, `draining`, `drained` or `offline`.
         levels: Lowest and highest feature level (cluster-wide compatibility version) that its software supports.
     """

@@ -24,7 +24,7 @@ def test_peer_resends_its_metadata_if_feature_level_rises_while_its_session_is_o
         keepalives=SimpleNamespace(send=lambda *arguments: keepalives.append(arguments)),
         own_session=lambda: None,
         proposer=SimpleNamespace(incarnation=1),
-        raft=SimpleNamespace(lineage=Lineage()),
+        raft=SimpleNamespace(lineage=Lineage(), is_replaying=False, current_at=0.0),
         propose_reserved=lambda command, _deadline, reply: proposed.append((command, reply)),
     )
     proctor = Proctor(replica)

@@ -135,6 +135,7 @@ class SoloRaft:
         self.deliver(sender, AppendEntries(term, *previous, commit, 0, probe, entries))
 
     def become_leader(self) -> None:
+        self.settle()
         self.now += 5.0
         self.raft.step()
         term = self.take(PreVote)[-1].term

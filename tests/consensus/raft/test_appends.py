@@ -339,7 +339,7 @@ def test_snapshot_from_the_previous_leader_is_not_acknowledged_to_the_next_one()
     solo.settle()
     assert solo.installs == 1
     assert [answer for answer in solo.all(SnapshotReply) if answer.received < 0] == []
-    assert replies_to(solo, replace(HEARTBEAT, term=2, probe=1), "c")[-1].match == 1
+    assert replies_to(solo, replace(HEARTBEAT, term=2, prev_index=2, prev_term=1, probe=1), "c")[-1].match == 2
 
 
 def test_log_continues_from_a_snapshot_whose_term_is_higher_than_its_index() -> None:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.messages import SnapshotChunk
-from quorate.consensus.raft.compaction import SNAPSHOT_BYTES_PER_ENTRY
+from quorate.consensus.raft import compaction as compaction_module
 from tests.consensus.raft import solo
 from tests.consensus.raft.lab import SMALL, LabCluster
 from tests.consensus.raft.solo import SoloRaft
@@ -72,9 +72,10 @@ def test_stalled_snapshot_transfer_does_not_keep_the_leader_from_compacting() ->
     world.until(lambda: len(world.nodes[stalled].toy.items) == 600, 20.0)
 
 
-def test_large_snapshot_postpones_the_next_one() -> None:
+def test_large_snapshot_postpones_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compaction_module, "SMALL_SNAPSHOT_BYTES", 100_000)
     node = SoloRaft(peers=1)
-    assert node.raft.propose(bytes(SMALL.snapshot_bytes + 100 * SNAPSHOT_BYTES_PER_ENTRY))
+    assert node.raft.propose(bytes(300_000))
     entries_at_snapshot: list[int] = []
     for entries in range(250):
         assert node.raft.propose(b"small")
@@ -85,4 +86,16 @@ def test_large_snapshot_postpones_the_next_one() -> None:
         if node.raft.counters.snapshots_taken > len(entries_at_snapshot):
             entries_at_snapshot.append(entries)
     first, second = entries_at_snapshot[-2:]
-    assert second - first == pytest.approx(SMALL.snapshot_entries + 100, abs=5)
+    assert second - first == pytest.approx(3 * SMALL.snapshot_entries, abs=5)
+
+
+def test_next_snapshot_does_not_begin_while_the_previous_one_is_renamed() -> None:
+    node = SoloRaft(peers=1)
+    for _ in range(SMALL.snapshot_entries + 40):
+        assert node.raft.propose(b"small")
+        node.step()
+        node.step()
+        node.flush()
+        node.now += 0.001
+    node.settle()
+    assert node.raft.counters.snapshots_taken == 1

@@ -72,6 +72,7 @@ def test_postponed_election_is_checked_again_after_one_to_two_heartbeats() -> No
 def test_follower_without_a_leader_does_not_wait() -> None:
     solo = follower_with_grace(2 * TIMEOUT_S)
     solo.deliver("c", RequestVote(2, 0, 0))
+    solo.settle()
     advance(solo, 1.1 * TIMEOUT_S)
     assert solo.take(PreVote)
 

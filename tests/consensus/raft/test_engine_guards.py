@@ -132,6 +132,7 @@ def test_only_voter_leads_its_followers_once_its_vote_is_flushed_however_long_th
     connect(solo, "b")
     term = solo.raft.term
     solo.deliver("b", RequestVoteReply(term + 1, granted=False))
+    solo.settle()
     for _ in range(2):
         solo.now += SMALL.election_max_s
         solo.step()

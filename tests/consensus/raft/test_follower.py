@@ -1,5 +1,6 @@
 """Tests for how a follower appends and acknowledges entries."""
 
+import pytest
 from msgspec.structs import replace
 
 from quorate.consensus.protocol.messages import AppendEntries, AppendEntriesReply
@@ -100,6 +101,15 @@ def test_follower_with_slow_disk_answers_heartbeats_with_last_flushed_index() ->
         assert [reply.match for reply in solo.take(AppendEntriesReply)] == [4]
     solo.flush()
     assert solo.take(AppendEntriesReply)[-1].match == 5
+
+
+@pytest.mark.parametrize(("term", "is_immediate"), [(1, True), (2, False)])
+def test_rejection_waits_only_for_the_flush_of_a_new_term(term: int, is_immediate: bool) -> None:
+    solo = follower_with_entries(3)
+    solo.append("b", 1, (4, 1), [b"x"])
+    solo.step()
+    solo.append("b", term, (9, 1), [])
+    assert bool(solo.all(AppendEntriesReply)) == is_immediate
 
 
 def test_rejected_append_tells_leader_to_resume_from_commit_index_or_end_of_log() -> None:

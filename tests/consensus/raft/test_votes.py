@@ -163,6 +163,7 @@ def test_pre_vote_is_void_once_the_term_has_changed() -> None:
     solo = follower()
     start_pre_vote(solo)
     solo.deliver("b", PreVoteReply(2, granted=True, term=2))
+    solo.settle()
     grant_pre_vote(solo, "c", 2)
     assert campaigns(solo)
     assert solo.raft.term == 2
@@ -440,3 +441,49 @@ def test_new_address_in_a_handshake_changes_the_contacts_version() -> None:
         versions.append(solo.raft.contacts.version)
         assert solo.raft.address_of("c") == address
     assert [later > earlier for earlier, later in pairwise(versions)] == [False, True, False, True]
+
+
+def change_term_or_vote(solo: SoloRaft, cause: str) -> None:
+    """Start the flush of term 2 on a follower that has lost its leader."""
+    start_pre_vote(solo)
+    messages: dict[str, RaftMessage] = {
+        "campaign": PreVoteReply(2, granted=True, term=1),
+        "vote": RequestVote(2, 1, 0, solo.raft.disk_id),
+        "reply": PreVoteReply(2, granted=False, term=2),
+    }
+    solo.deliver("b", messages[cause])
+    solo.step()
+    assert solo.raft.term == 2
+    solo.sent.clear()
+
+
+def grants_pre_vote(solo: SoloRaft) -> bool:
+    solo.deliver("c", PreVote(3, 1, 0, solo.raft.disk_id))
+    return solo.take(PreVoteReply)[-1].granted
+
+
+@pytest.mark.parametrize("cause", ["campaign", "vote", "reply"])
+def test_peer_stays_out_of_pre_votes_until_a_timeout_after_a_slow_flush_of_its_term(cause: str) -> None:
+    solo = follower()
+    change_term_or_vote(solo, cause)
+    solo.now += 1.5 * SMALL.election_max_s
+    solo.step()
+    assert not grants_pre_vote(solo)
+    assert solo.raft.wake_at() == NEVER
+    solo.settle()
+    solo.now += 0.99 * SMALL.election_min_s
+    solo.step()
+    assert not grants_pre_vote(solo)
+    assert not solo.take(PreVote)
+    solo.now += 0.02 * SMALL.election_min_s
+    assert grants_pre_vote(solo)
+    assert start_pre_vote(solo).term == 3
+
+
+@pytest.mark.parametrize("cause", ["campaign", "vote", "reply"])
+def test_peer_grants_pre_votes_directly_after_a_fast_flush_of_its_term(cause: str) -> None:
+    solo = follower()
+    change_term_or_vote(solo, cause)
+    solo.now += 0.9 * SMALL.heartbeat_s
+    solo.settle()
+    assert grants_pre_vote(solo)

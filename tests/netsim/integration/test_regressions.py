@@ -153,7 +153,7 @@ class FakePeer:
 
     serving = True
     history_complete = True
-    raft = SimpleNamespace(lineage=Lineage())
+    raft = SimpleNamespace(lineage=Lineage(), is_replaying=False, current_at=1.0)
 
     def __init__(self, machine: StateMachine, settings: PeerSettings, ports: Ports) -> None:
         self.ticker = Ticker()
