@@ -23,7 +23,7 @@ from quorate.node.disk.blobs import BlobDirectory
 from quorate.node.history import SqliteHistory
 from quorate.node.history.database import HistoryError
 from quorate.node.task_logs.files import LogId
-from quorate.node.task_logs.store import TaskLogStore, can_judge_logs, is_obsolete
+from quorate.node.task_logs.store import LogKeeper, can_judge_logs, is_obsolete
 from quorate.platforms import flush_directory
 
 RETRY_S = 30.0
@@ -41,7 +41,7 @@ class FileEraser:
 
     _peer: Peer
     _history: SqliteHistory | None
-    _task_logs: TaskLogStore
+    _task_logs: LogKeeper
     _blobs: BlobDirectory
     _damaged_files: DamagedFiles
     _data: Path

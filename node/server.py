@@ -79,7 +79,7 @@ from quorate.node.system.housekeeping import LAG_WINDOW_S, Housekeeper
 from quorate.node.system.import_path import CodeLocator, pin_import_entry
 from quorate.node.system.logs import DEFAULT_LOGGING, LogSettings
 from quorate.node.system.zones import load_zone
-from quorate.node.task_logs.store import TaskLogStore, TelemetryExchange, is_obsolete
+from quorate.node.task_logs.store import LogKeeper, TaskLogStore, TelemetryExchange, is_obsolete
 from quorate.node.transport.dialer import Dialer
 from quorate.node.transport.handshake import HandshakeRejection
 from quorate.node.transport.network import Transport
@@ -303,15 +303,15 @@ class BaseNode(ABC):
         self.peer.cron.on_missed = _log_missed_occurrences
         self.peer.raft.compaction.on_no_room = _log_postponed_snapshot
         self.peer.leader.on_limits_overruled = _log_overruled_limits
-        task_logs = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
-        self._services.callback(task_logs.close)
-        task_logs.open(partial(is_obsolete, self.peer))
+        log_store = TaskLogStore(self.pool.settings.task_log_directory, self.config.limits)
+        self._services.callback(log_store.close)
+        self._telemetry = TelemetryExchange(self.peer, log_store, self.pool.find_progress)
+        task_logs = self._open_task_logs(log_store)
         history = self.peer.ports.history
         database = history if isinstance(history, SqliteHistory) else None
         file_eraser = FileEraser(self.peer, database, task_logs, self.blobs.files, self._damaged_files, self.me.data)
         self._services.callback(file_eraser.close)
         self.peer.eraser.erase_other_files = file_eraser.start
-        self._telemetry = TelemetryExchange(self.peer, task_logs, self.pool.find_progress)
         self.peer.on_telemetry = self._telemetry.on_message
         self.pool.log_size_listener = task_logs.record_size
         self.peer.outbox.on_delivery = self.pool.report_outbox_delivery
@@ -324,6 +324,10 @@ class BaseNode(ABC):
         self._update_slots()
         self.metrics.register(ProcessMetrics(self.pool.supervisor))
         self.metrics.register(WorkflowCacheMetrics(self.pool.workflows))
+
+    def _open_task_logs(self, store: TaskLogStore) -> LogKeeper:
+        store.open(partial(is_obsolete, self.peer))
+        return store
 
     def _start_housekeeping(self) -> None:
         self._housekeeper.start()
@@ -425,6 +429,7 @@ class BaseNode(ABC):
 
     def on_disconnected(self, peer: str) -> None:
         self.peer.on_disconnected(peer)
+        self._telemetry.on_disconnected(peer)
         self.driver.wake()
 
     def _on_work_done(self, task: TaskId, fence: int, outcome: AttemptOutcome | Stopping) -> None:

@@ -13,7 +13,6 @@ Invariants:
 
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import get_args
 
 from quorate.consensus.protocol import commands, messages
 from quorate.consensus.protocol.codec import MalformedMessageError
@@ -39,7 +38,9 @@ ALLOWED_MESSAGES = frozenset(
         messages.StateHashReport,
         messages.Ping,
         messages.ConfChangeRequest,
-        *get_args(messages.TelemetryMessage),
+        messages.TaskLogReply,
+        messages.TaskLogCopy,
+        messages.ProgressReply,
     }
 )
 _OWN_COMMANDS = (

@@ -40,7 +40,7 @@ from quorate.consensus.protocol.commands.resources import BlobName
 from quorate.consensus.protocol.lineage import Lineage
 from quorate.consensus.protocol.members import ConfChange, ConfChangeRejection
 from quorate.consensus.protocol.revocations import RevocationChange
-from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage, Progress
+from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogLine, LogPage, Progress
 from quorate.scheduling.model.task import Count, Ms, TaskId
 from quorate.scheduling.model.types import FencingToken
 from quorate.scheduling.placement.score import PeerLoad
@@ -459,6 +459,8 @@ class TaskLogRequest(msgspec.Struct, frozen=True, array_like=True, tag="tl"):
     max_bytes: Annotated[int, Meta(ge=1, le=MAX_PAGE_BYTES)]
     from_end: bool
     """Whether to return the last matching lines instead of the first."""
+    accepts_copy: bool = False
+    """Whether a copy from a temporary peer may answer the request if the recipient has no such log of its own."""
 
 
 class TaskLogReply(msgspec.Struct, frozen=True, array_like=True, tag="tlr"):
@@ -466,6 +468,30 @@ class TaskLogReply(msgspec.Struct, frozen=True, array_like=True, tag="tlr"):
 
     number: RequestId
     page: LogPage | None
+
+
+class CopiedLine(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A line of the log that the other fields identify, as in `TaskLogRequest`."""
+
+    task: BoundedTaskId
+    seq: Count
+    attempt: Count
+    line: LogLine
+
+
+class TaskLogCopy(msgspec.Struct, frozen=True, array_like=True, tag="tlc"):
+    """Ask a permanent peer to keep lines from the logs of a temporary one. The reply repeats `number`."""
+
+    number: RequestId
+    lines: Annotated[list[CopiedLine], Meta(max_length=MAX_PAGE_LINES)]
+    """At most one page. The lines of each log are in order."""
+
+
+class TaskLogCopyReply(msgspec.Struct, frozen=True, array_like=True, tag="tlcr"):
+    """The reply to `TaskLogCopy`. `is_stored` is False if the sender is too busy or cannot write to its disk."""
+
+    number: RequestId
+    is_stored: bool
 
 
 class ProgressRequest(msgspec.Struct, frozen=True, array_like=True, tag="tp"):
@@ -483,7 +509,7 @@ class ProgressReply(msgspec.Struct, frozen=True, array_like=True, tag="tpr"):
     progress: Progress | None
 
 
-TelemetryMessage = TaskLogRequest | TaskLogReply | ProgressRequest | ProgressReply
+TelemetryMessage = TaskLogRequest | TaskLogReply | TaskLogCopy | TaskLogCopyReply | ProgressRequest | ProgressReply
 
 RaftMessage = (
     PreVote

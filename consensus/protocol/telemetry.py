@@ -1,4 +1,4 @@
-"""The log lines and progress of an attempt, which stay on the peer that runs it and never enter the Raft log."""
+"""The log lines and progress of an attempt, which never enter the Raft log."""
 
 from typing import Annotated, Literal
 

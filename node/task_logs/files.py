@@ -16,7 +16,7 @@ import math
 import os
 import re
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 import msgspec
@@ -33,7 +33,7 @@ BLOCK_BYTES: Final = 4096
 """The disk space that the smallest file occupies."""
 OFFLINE: Final = 0
 """The submission and attempt number of all attempts that started in a minority partition, which have no final ones."""
-_FILE_NAME: Final = re.compile(r"([0-9A-Z]{26})-([0-9]{1,16})-([0-9]{1,16})\.[012]")
+_FILE_NAME: Final = re.compile(r"([0-9A-Z]{26})-([0-9]{1,16})-([0-9]{1,16})(-copy)?\.[012]")
 
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(LogLine).decode
@@ -45,10 +45,12 @@ class LogId(NamedTuple):
     task: TaskId
     seq: int
     attempt: int
+    is_copy: bool = False
+    """Whether a temporary peer has sent the log. A copy has its own files, so it cannot alter a local attempt's log."""
 
     def path(self, directory: str, segment: int) -> str:
         """Return the path of a segment. Raise ValueError if the task ID could refer to another file."""
-        name = f"{self.task}-{self.seq}-{self.attempt}.{segment}"
+        name = f"{self.task}-{self.seq}-{self.attempt}{'-copy' if self.is_copy else ''}.{segment}"
         if not _FILE_NAME.fullmatch(name):
             raise ValueError(f"invalid name of a task log: {name[:100]!r}")
         return os.path.join(directory, name)
@@ -56,7 +58,7 @@ class LogId(NamedTuple):
 
 def parse_file_name(name: str) -> LogId | None:
     match = _FILE_NAME.fullmatch(name)
-    return None if match is None else LogId(TaskId(match[1]), int(match[2]), int(match[3]))
+    return None if match is None else LogId(TaskId(match[1]), int(match[2]), int(match[3]), bool(match[4]))
 
 
 class LogWriter:
@@ -91,6 +93,34 @@ class LogWriter:
                 line = LogLine(self._number, self._offset, at_ms, level, source, kept, cut_bytes)
                 self._offset = end_offset(line)
                 self._append(_encode(line) + b"\n")
+
+    def extend(self, lines: Iterable[LogLine]) -> None:
+        """Append another peer's lines within the local limits. Skip those that do not come after the last stored one.
+
+        Raises OSError and ValueError.
+        """
+        with self._lock:
+            self._resume()
+            rows = bytearray()
+            for line in lines:
+                if line.number <= self._number or line.offset < self._offset:
+                    continue
+                whole = line.text.encode()
+                kept = msgspec.structs.replace(
+                    line,
+                    source=strip_control_characters(line.source),
+                    text=_clean(whole[: self._line_bytes]),
+                    truncated_bytes=line.truncated_bytes + max(0, len(whole) - self._line_bytes),
+                )
+                self._number = kept.number
+                self._offset = end_offset(kept)
+                row = _encode(kept) + b"\n"
+                if rows and self._sizes[self._segment] + len(rows) + len(row) > self._limits[self._segment]:
+                    self._append(bytes(rows))
+                    rows.clear()
+                rows += row
+            if rows:
+                self._append(bytes(rows))
 
     def _resume(self) -> None:
         """Continue an existing log. An attempt in a minority partition can run several times under one ID."""

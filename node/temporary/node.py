@@ -29,6 +29,8 @@ from quorate.node.security.tls import identify_certificate
 from quorate.node.server import BaseNode
 from quorate.node.system import plugins
 from quorate.node.system.logs import LogSettings
+from quorate.node.task_logs.copier import LogCopier
+from quorate.node.task_logs.store import TaskLogStore
 from quorate.node.temporary.probes import Probes
 from quorate.node.transport.dialer import INVALID_TOKEN, Dialer, DialerSettings
 from quorate.node.workers.pool.supervisor import wait_until
@@ -76,6 +78,12 @@ class TemporaryNode(BaseNode):
         return Dialer(
             DialerSettings(admission.token, admission.tls, identify, self._list_endpoints, self._on_refused), self
         )
+
+    def _open_task_logs(self, store: TaskLogStore) -> LogCopier:
+        store.open(None)
+        self._log_copier = LogCopier(self.peer, store, self._telemetry, self.pool.settings.task_log_directory)
+        self._services.callback(self._log_copier.close)
+        return self._log_copier
 
     def _list_endpoints(self, peer: PeerId) -> Sequence[str]:
         """Return the address that a peer announces, and those from the options that may lead to it."""
@@ -138,7 +146,7 @@ class TemporaryNode(BaseNode):
         peer = self.peer
         if not peer.raft.bootstrapped:
             return  # It has never connected.
-        await super()._close_session(timeout_s)
+        await asyncio.gather(super()._close_session(timeout_s), self._log_copier.flush())
         if peer.replica.own_session() is None:
             left = asyncio.Event()
             peer.membership.change(ConfChange(peer.id, None), peer.now() + LEAVE_S, lambda _outcome, _index: left.set())

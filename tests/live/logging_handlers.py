@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import itertools
 import logging
 import os
 import signal
@@ -65,6 +66,22 @@ def leak() -> int:
 def noisy(lines: int) -> None:
     for number in range(1, lines + 1):
         sys.stdout.write(f"{number:0100}\n")
+
+
+@quorate.task("logs.stepped")
+def stepped(directory: str, lines: int) -> None:
+    """Print a number of lines for each of the files `1`, `2` and so on as it appears, and never return."""
+    for step in itertools.count(1):
+        eventually(Path(directory, str(step)).exists, 300)
+        for number in range((step - 1) * lines + 1, step * lines + 1):
+            sys.stdout.write(f"{number:0100}\n")
+
+
+@quorate.workflow("logs.workflow")
+def run_workflow() -> None:
+    log.warning("before")
+    quorate.sleep(0.1)
+    log.warning("after")
 
 
 @quorate.task("logs.gated")

@@ -3,6 +3,8 @@
 import asyncio
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from quorate.api import explain as api
 from quorate.api.explain import (
     AttemptLogInfo,
@@ -13,6 +15,7 @@ from quorate.api.explain import (
     ProgressQuery,
     TaskLogsInfo,
 )
+from quorate.consensus.protocol.members import RaftConfig, is_temporary
 from quorate.consensus.protocol.messages import ProgressReply, ProgressRequest, TaskLogReply, TaskLogRequest
 from quorate.consensus.protocol.telemetry import MAX_PAGE_BYTES, MAX_PAGE_LINES, LogPage
 from quorate.conversion.text import strip_control_characters
@@ -23,6 +26,7 @@ from quorate.node.http.serialization import format_time
 from quorate.node.http.service import HttpService
 from quorate.node.http.task_info import has_ended, read_timeline
 from quorate.node.task_logs.files import OFFLINE, end_offset
+from quorate.node.task_logs.store import TelemetryExchange
 from quorate.scheduling.model.hlc import wall_ms_of
 from quorate.scheduling.model.task import State, Task
 
@@ -64,7 +68,9 @@ async def get_logs(service: HttpService, request: HttpRequest, query: LogsQuery)
         message = TaskLogRequest(
             0, task.id, seq, log, after or 0, max_lines, int(share * MAX_PAGE_BYTES), from_end=tail is not None
         )
-        status, detail, page = await _fetch_page(service, record, message, query.peer_timeout)
+        status, detail, page = await _fetch_page(
+            service, record, message, query.peer_timeout, is_running=attempt == running
+        )
         if status == "empty" and attempt == running:
             detail = "The attempt has not logged anything yet."
         lines = _render_lines(page)
@@ -110,22 +116,14 @@ def find_attempts(task: Task) -> dict[int, AttemptRecord]:
 
 
 async def _fetch_page(
-    service: HttpService, record: AttemptRecord, message: TaskLogRequest, timeout_s: float
+    service: HttpService, record: AttemptRecord, message: TaskLogRequest, timeout_s: float, *, is_running: bool
 ) -> tuple[LogStatus, str, LogPage]:
     peer = record.peer
     telemetry = service.telemetry
     if telemetry is None:
         return "unavailable", "This cluster does not keep task logs.", LogPage()
-    if not peer:
-        members = [member.id for member in service.peer.status().members]
-        replies = await asyncio.gather(*[telemetry.fetch(each, message, TaskLogReply, timeout_s) for each in members])
-        for found in replies:
-            if found is not None and found.page is not None and found.page.last_number:
-                return "available", "", found.page
-        if all(found and found.page and found.page.expired_until_ms < record.started_ms for found in replies):
-            return "empty", "The attempt logged nothing.", LogPage()
-        detail = "The timeline no longer records which peer ran this attempt, and no reachable peer has a log for it."
-        return "unavailable", detail, LogPage()
+    if not peer or is_temporary(peer):
+        return await _search(telemetry, service.peer.raft.config, record, message, timeout_s, is_running=is_running)
     reply = await telemetry.fetch(peer, message, TaskLogReply, timeout_s)
     if reply is None:
         return "unreachable", f"Peer {peer}, which keeps the log of this attempt, is unreachable.", LogPage()
@@ -136,6 +134,48 @@ async def _fetch_page(
     if record.started_ms <= reply.page.expired_until_ms:
         return "expired", f"Any log of this attempt has expired: peer {peer} has deleted logs of this age.", reply.page
     return "empty", "The attempt logged nothing.", reply.page
+
+
+async def _search(
+    telemetry: TelemetryExchange,
+    config: RaftConfig,
+    record: AttemptRecord,
+    message: TaskLogRequest,
+    timeout_s: float,
+    *,
+    is_running: bool,
+) -> tuple[LogStatus, str, LogPage]:
+    """Find the log of an attempt that ran on a temporary peer, or on an unknown one."""
+    pages: dict[str, LogPage | None] = {}
+    request = replace(message, accepts_copy=True)
+    workers = [peer for peer in config.members if is_temporary(peer) and record.peer in ("", peer)]
+    # The workers come first, because they delete a log only after a permanent peer has stored it.
+    for peers in (workers, config.permanent):
+        replies = await asyncio.gather(*[telemetry.fetch(peer, request, TaskLogReply, timeout_s) for peer in peers])
+        pages.update(zip(peers, [None if reply is None else reply.page for reply in replies], strict=True))
+        # A worker that has changed its recipient leaves a shorter copy behind.
+        longest = max(filter(None, pages.values()), key=lambda page: page.last_number, default=LogPage())
+        if longest.last_number:
+            return "available", "", longest
+    if is_running and pages.get(record.peer) is not None:
+        pages = {record.peer: pages[record.peer]}  # It would still have the log, whatever happened to the other peers.
+    silent = [peer for peer, page in pages.items() if page is None]
+    expired = [peer for peer, page in pages.items() if page is not None and record.started_ms <= page.expired_until_ms]
+    if not record.peer and (silent or expired):
+        detail = "The timeline no longer records which peer ran this attempt, and no reachable peer has a log for it."
+        return "unavailable", detail, LogPage()
+    if silent:
+        return "unreachable", f"Peer {silent[0]}, which may keep the log of this attempt, is unreachable.", LogPage()
+    if expired:
+        detail = f"Any log of this attempt has expired: peer {expired[0]} has deleted logs of this age."
+        return "expired", detail, LogPage()
+    if record.peer and not workers:
+        return (
+            "empty",
+            f"The attempt logged nothing, or worker {record.peer} was lost before it sent a copy.",
+            LogPage(),
+        )
+    return "empty", "The attempt logged nothing.", LogPage()
 
 
 def _render_lines(page: LogPage) -> list[LogLineInfo]:
