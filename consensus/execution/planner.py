@@ -48,6 +48,7 @@ from quorate.consensus.fsm.records.sorted_index import Counts
 from quorate.consensus.fsm.store.capacity import SlotPool
 from quorate.consensus.fsm.store.throttles import queue_key_of
 from quorate.consensus.protocol.commands import PeerDescriptor
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.ports import PeerId
 from quorate.scheduling.model.journal import Suspend
 from quorate.scheduling.model.task import NewTask, State, Task, TaskId, has_failure_handler
@@ -370,7 +371,7 @@ class Planner:
         """Return the slots of all peers for one kind of handler, after the claims that this peer has sent."""
         slots = SlotLedger(machine, is_async, self._loads)
         for claim, count in self._claim_counts.items():
-            if count and claim.is_async == is_async and claim.peer in slots.free:
+            if claim.is_async == is_async and claim.peer in slots.free:
                 slots.assign(claim.peer, count)
         return slots
 
@@ -431,6 +432,9 @@ class Planner:
                 full.add(handler)
                 continue
             peer = min(idle, key=lambda peer: (slots.load(peer), last_chosen.get(peer, 0)))
+            if peer not in last_chosen:  # Temporary peers would otherwise accumulate here.
+                for departed in [each for each in last_chosen if is_temporary(each) and each not in machine.sessions]:
+                    del last_chosen[departed]
             self._choices += 1
             last_chosen[peer] = self._choices
             slots.assign(peer)
@@ -497,7 +501,6 @@ class Planner:
         is_redescribed = any(info is not self._infos.get(peer) for peer, info in infos.items())
         if is_redescribed or len(infos) != len(self._infos) or rollouts != self._rollouts:
             self._infos = infos
-            self._last_chosen = {peer: choice for peer, choice in self._last_chosen.items() if peer in infos}
             self._rollouts = rollouts
             self._seen.clear()
             self._handlers = {peer: frozenset(info.handlers) for peer, info in infos.items()}
@@ -541,6 +544,8 @@ class Planner:
         self._last_empty_plan = self._backlog_inputs = None
         if (claim := self._claiming.pop(task, None)) is not None:
             self._claim_counts[claim] -= 1
+            if not self._claim_counts[claim]:
+                del self._claim_counts[claim]
             self.claiming -= claim.peer == self._me
 
 

@@ -89,6 +89,8 @@ class Leader:
         """React to a change of the leader, the term or the connection to the leader."""
         self.leader_id = leader
         self.term = term
+        if self._replica.raft.leading:
+            self._replication_lag = {}  # The previous leader's report would never be replaced.
         # Do not poll an unreachable leader. Reconnecting triggers this method again.
         reached = leader is not None and self._replica.raft.is_reachable(leader)
         self._replica.proposer.set_leader(leader if reached else None, term)
