@@ -108,6 +108,7 @@ from quorate.netsim.checkers.submissions import (
     TaskDurability,
     UniqueWhilePending,
 )
+from quorate.netsim.checkers.temporary import OldTasksFound, WorkersComeAndGo
 from quorate.netsim.checkers.timestamps import BoundedTimestamps, ClusterTimeFollows
 from quorate.netsim.checkers.updates import KeysRemembered, StartSignalsDelivered, UpdatesAnswered
 from quorate.netsim.checkers.workflows import (
@@ -234,6 +235,8 @@ ALL_CHECKERS: tuple[type[Checker], ...] = (
     ConflictResolutionChecker,
     BlobsSettle,
     ErasureCompletes,
+    OldTasksFound,
+    WorkersComeAndGo,
     SharedRules,
 )
 """The checkers for the simulator's own workloads. If several would fail, the first one reports the violation."""

@@ -101,7 +101,7 @@ class BlobsSettle(TaskEventChecker):
     def outstanding(self) -> str:
         kept = {blob for task, blobs in self._task_blobs.items() if task not in self.record.purged for blob in blobs}
         released = {blob for task in self.record.purged for blob in self._task_blobs.get(task, ())} - kept
-        for host in self.world.live():
+        for host in self.world.live_replicas():
             machine = host.live_peer.machine
             files = host.blobs.flushed.keys()
             records = machine.blobs.records

@@ -89,7 +89,7 @@ class ValidStart(Checker):
     def _read_span(self, result: bytes) -> bytes:
         """Return the result of a dependency, which the submission may have moved into a blob with other results."""
         for blob in find_blobs(result) if b'"span":' in result else ():
-            copies = [host.blobs.flushed[blob] for host in self.world.hosts.values() if blob in host.blobs.flushed]
+            copies = [host.blobs.flushed[blob] for host in self.world.all_hosts.values() if blob in host.blobs.flushed]
             return max(copies, default=b"")[slice(*msgspec.json.decode(result)["span"])]
         return result
 
@@ -250,5 +250,6 @@ class HandlersWarned(Checker):
             self._valid_sessions[host.id] = (host.boot_id, work.lease_losses)
             return
         before = self._valid_sessions.pop(host.id, None)
-        if before == (host.boot_id, work.lease_losses):
+        has_stopped = peer.replica.closing and not work.running  # It has ended its handlers and closed its session.
+        if before == (host.boot_id, work.lease_losses) and not has_stopped:
             raise self.violation(f"peer {host.id} lost its session, but did not notify its handlers")

@@ -206,7 +206,7 @@ class RevocationsHold(Checker):
 
     Invariants:
 
-    - A committed configuration contains every earlier revocation, and revokes every peer that is no longer a member.
+    - A committed configuration contains every earlier revocation, and revokes every removed permanent peer.
       Only a tombstone that is at least as recent as a revocation can replace it.
     - An entry is never replaced by an older one, so a delayed entry from another shard undoes nothing.
     - No peer accepts a handshake or a frame that the `impostor` fault forged.
@@ -229,7 +229,7 @@ class RevocationsHold(Checker):
         known[config.index] = config
 
     def _compare(self, earlier: RaftConfig, later: RaftConfig) -> None:
-        removed = {f"peer:{peer}" for peer in earlier.members.keys() - later.members.keys()}
+        removed = {f"peer:{peer}" for peer in earlier.permanent.keys() - later.members.keys()}
         before = _versions(earlier)
         after = _versions(later)
         if missing := (before.keys() | removed) - after.keys():

@@ -202,7 +202,7 @@ class FullStates(Checker):
             )
 
     def end(self) -> None:
-        for host in self.world.live():
+        for host in self.world.live_replicas():
             self._check(host.id, host.live_peer.machine)
 
 

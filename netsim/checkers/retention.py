@@ -31,7 +31,8 @@ class RetentionBounded(Checker):
     """Checks that finished tasks stay within their byte limits.
 
     Invariants:
-    - While the tombstones exceed `Limits.tombstone_bytes`, only young ones and those with dependent tasks remain.
+    - While the tombstones exceed `Limits.tombstone_bytes`, only young ones remain, and those that a dependent or a
+      staged task needs.
     - The finished tasks that a peer still serves from its history, other than failures, fit in `Limits.history_bytes`.
     """
 
@@ -43,7 +44,10 @@ class RetentionBounded(Checker):
         size = sum([tombstone.payload_bytes for tombstone in machine.tombstones.values()])
         if size <= limit:
             return
+        staged = machine._store.staging.index
         for tombstone in machine.tombstones.values():
+            if tombstone.id in staged.needed or staged.has_key(tombstone.namespace, tombstone.key):
+                continue
             age_ms = machine.elapsed - (tombstone.until_elapsed - TOMBSTONE_MS)
             if age_ms > MIN_TOMBSTONE_MS + GRACE_MS and not machine.dependent_count(tombstone.id):
                 raise self.violation(
@@ -139,7 +143,7 @@ class RetentionKept(LedgerChecker):
                 self._limits = command.limits
 
     def step(self, host: SimHost) -> None:
-        if self.world.now >= self._next_search_at.get(host.id, 0.0):
+        if not host.is_temporary and self.world.now >= self._next_search_at.get(host.id, 0.0):
             self._next_search_at[host.id] = self.world.now + SEARCH_INTERVAL_S
             self._search(host.live_peer)
 
@@ -272,7 +276,7 @@ class ErasureCompletes(Checker):
                 raise self.violation(f"peer {host.id} still has {name} after the erasure of log entry {index}")
 
     def outstanding(self) -> str:
-        for host in self.world.live():
+        for host in self.world.live_replicas():
             machine = host.live_peer.machine
             members = host.live_peer.raft.config.members
             if machine.erasure_index and host.id in members and host.id not in machine.erased_disks:

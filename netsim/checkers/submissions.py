@@ -40,7 +40,7 @@ class TaskDurability(Checker):
 
     def step(self, host: SimHost) -> None:
         self._read_responses()
-        if self.progress.current.restored:
+        if self.progress.current.restored and not host.is_temporary:
             self._hosts_to_check.add(host.id)
         if host.id not in self._hosts_to_check or host.peer is None:
             return

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from quorate.consensus.protocol.failpoints import FAILPOINTS
 from quorate.netsim.scenario.trace import TraceEvent
 
-CRASH_EVENTS = ("kill", "power", "wipe")
+CRASH_EVENTS = ("kill", "power", "wipe", "exit", "rejoin")
 INSTANT_FAULTS = (
     "drop",
     "stale_frames",
@@ -49,6 +49,9 @@ EVENT_TEXT = {
     "backup_failed": "the backup from {peer} fails",
     "restore": "a backup is restored on {peer}",
     "recover": "a new cluster is forced on {peer}",
+    "sigterm": "{peer} begins to stop (SIGTERM)",
+    "exit": "{peer} has stopped",
+    "rejoin": "{peer} learns that it is no longer a member, and discards its state",
     "freeze": "{peer} freezes (SIGSTOP)",
     "thaw": "{peer} resumes (SIGCONT)",
     "refused": "{peer} cannot start because its disk is corrupted",

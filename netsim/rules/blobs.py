@@ -48,6 +48,12 @@ class Blobs(Rule):
         for blob in command.held.keys() & self.model.machine.blobs.records.keys():
             self._note_copy(blob, command.peer, command.disk if command.held[blob] else None)
 
+    @contract(c.ForgetPeer)
+    def forget(self, command: c.ForgetPeer) -> Contract:
+        yield {}
+        for blob in () if command.peer in self.model.sessions else self.model.machine.blobs.records:
+            self._note_copy(blob, command.peer, None)
+
     def _note_copy(self, blob: BlobId, peer: str, disk: str | None) -> None:
         holders, voters = self._copies[blob]
         holders = {name: each for name, each in (holders | {peer: disk}).items() if each is not None}

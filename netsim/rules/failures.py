@@ -11,6 +11,7 @@ from quorate.consensus.fsm.resources import breakers, rollouts
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.commands.entry import Expiry
 from quorate.consensus.protocol.events import Event, PeerFailureEvent, TaskEvent
+from quorate.consensus.protocol.members import is_temporary
 from quorate.netsim.rules.model import HELD, READY, SCHEDULED, Model, TaskModel
 from quorate.netsim.rules.rule import Contract, Rule, contract
 from quorate.scheduling.model.breaker import BreakerRule, WindowBucket, WindowTotals, should_trip, window_totals
@@ -242,7 +243,7 @@ class FailureReports(Rule):
         lost = [attempt.task for attempt in model.running.values() if attempt.peer == peer] if old else []
         yield {}
         new = model.sessions.get(peer)
-        is_lost = old is not None and (new is None or new.incarnation != old.incarnation)
+        is_lost = old is not None and (new is None or new.incarnation != old.incarnation) and not is_temporary(peer)
         if is_lost:
             self._expected.append(("assessed", number))
             self._absent[peer] = number

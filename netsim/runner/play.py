@@ -190,6 +190,8 @@ def _play(world: World, scenario: Scenario, clients: SimClients, monitor: Invari
         world.schedule_fault(fault)
     for peer in world.ids:
         world.try_start(peer)
+    for worker in world.workers.values():
+        worker.start()
     if not scenario.faults and not world.run_until(lambda: world.leader() is not None, LEADER_WITHIN_S):
         raise Violation("progress", f"no leader was elected within {LEADER_WITHIN_S:g} s, although there are no faults")
     world.run(max(0.0, scenario.seconds - world.now))

@@ -52,6 +52,14 @@ PROCEDURE_FAULTS = {
     "power": 0.5,
     "partition": 0.5,
 }
+WORKER_FAULTS = {
+    "partition": 3.0,
+    "freeze": 1.5,
+    **dict.fromkeys(("partial", "one_way", "drop", "half_open", "stall", "slow_link", "stale_frames", "starve"), 0.5),
+}
+WORKER_CONTROLS = {"workers": 0.6, "recalls": 1.0, "workflows": 0.6, "ignored_children": 0.15, "purges": 0.3}
+WORKER_CONDITIONS = replace(SMALL_PAGES, large_share=0.3, atomic_tasks=1, session_ttl_s=2.0, history_flush_s=0.1)
+"""The short sessions let the leader remove an absent worker while the faults last."""
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,6 +68,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         faults: Fault kinds and their weights. Each seed omits a random subset.
         always: Fault kinds that are never omitted.
+        worker_faults: The faults of workers (temporary peers) and their weights. If empty, there are no workers.
         option_share: Fraction of tasks that get random options or a handler script.
         controls: The rates of additional workloads, such as schedules or pauses, by name.
         rate: Operations per virtual second.
@@ -69,6 +78,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     faults: dict[str, float]
     always: tuple[str, ...] = ()
+    worker_faults: dict[str, float] = {}
     seconds: float = 7.0
     peers: tuple[int, int] = (3, 3)
     reads: float | None = None
@@ -569,6 +579,33 @@ _RANGES = {
         keep_entries=(5, 30),
         conditions=Conditions(workflows=True, unknown_write_share=0.1, tombstone_bytes=2_000),
     ),
+    "workers": Profile(
+        faults={**COMMON_FAULTS, "transfer": 1.5, "wipe": 0.5, "kill_at": 0.7, "power": 0.3},
+        always=("transfer",),
+        worker_faults=WORKER_FAULTS,
+        seconds=10.0,
+        rate=(0.5, 1.5),
+        option_share=0.6,
+        fault_interval_s=(1.0, 2.5),
+        controls={**WORKER_CONTROLS, "updates": 0.2, "debounce": 0.2, "outbox": 0.4, "schedules": 0.3},
+        snapshot_entries=(30, 200),
+        keep_entries=(5, 30),
+        conditions=WORKER_CONDITIONS,
+    ),
+    "worker-procedures": Profile(
+        faults=PROCEDURE_FAULTS,
+        always=("restore", "recover"),
+        worker_faults=WORKER_FAULTS,
+        seconds=10.0,
+        peers=(1, 3),
+        rate=(0.5, 1.5),
+        option_share=0.6,
+        fault_interval_s=(2.0, 4.0),
+        controls={**WORKER_CONTROLS, "backups": 0.4},
+        snapshot_entries=(30, 400),
+        keep_entries=(5, 30),
+        conditions=WORKER_CONDITIONS,
+    ),
     "crossed": Profile(faults={}, parent_count=(2, 5), seconds=20.0, rate=(2.0, 8.0)),
 }
 PROFILES = {name: replace(profile, name=name) for name, profile in _RANGES.items()}
@@ -585,7 +622,8 @@ def pick_parents(rng: SeededEntropy, count: int) -> list[Profile]:
     candidates.remove(PROFILES["faulty-release"])  # It needs a peer with the previous release to stay available.
     for name in ("retention", "expiring-backups", "operators"):  # The other workloads expect to find every task.
         candidates.remove(PROFILES[name])
-    for name in ("staged-batches", "procedures"):  # They are newer than the seeds on which tests rely.
+    # These are newer than the seeds on which tests rely.
+    for name in ("staged-batches", "procedures", "workers", "worker-procedures"):
         candidates.remove(PROFILES[name])
     return [candidates.pop(rng.below(len(candidates))) for _ in range(count)]
 

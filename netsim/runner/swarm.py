@@ -14,7 +14,7 @@ from quorate.netsim.runner.aimed import add_aimed_episodes
 from quorate.netsim.runner.dense import add_dense_workflows
 from quorate.netsim.runner.profiles import Profile, combine_profiles, pick_parents
 from quorate.netsim.runner.small_history import add_floods
-from quorate.netsim.scenario.scenario import Fault, Load, Operation, Past, Scenario, peer_names
+from quorate.netsim.scenario.scenario import Fault, Load, Operation, Past, Scenario, peer_names, worker_names
 from quorate.netsim.scenario.streams import PROFILE_STREAMS
 from quorate.netsim.workload.dags import random_flow
 from quorate.netsim.workload.generators import add_task_options, generate_controls
@@ -42,6 +42,10 @@ LATER_YEARS = (0, 14, 64, 90, 240)
 INDEX_BITS = (16, 31, 32, 40, 47)
 TERM_BITS = (8, 16, 23)
 RECOVERED_SHARE = 0.75
+WORKERS = (1, 3)
+WORKER_FAULT_INTERVAL_S = 2.0
+WORKER_DURATION_FACTORS = (1.0, 1.0, 4.0)
+"""The last one makes many faults so long that the worker is removed."""
 
 
 def generate_scenario(seed: int, profile: Profile) -> Scenario:
@@ -59,6 +63,9 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         step_delay_s=rng.rounded(*profile.step_delay_s, 5),
         past=_random_past(seed, profile.old_share),
     )
+    if profile.worker_faults:
+        workers = _random_int(rng, WORKERS)
+        conditions = replace(conditions, workers=workers, only_workers_run_tasks=rng.with_probability(0.6))
     scenario = Scenario(name=f"{profile.name} {seed}", seed=seed, seconds=profile.seconds, conditions=conditions)
     if conditions.raft_only:
         return add_aimed_episodes(scenario, profile, rng)
@@ -69,7 +76,11 @@ def generate_scenario(seed: int, profile: Profile) -> Scenario:
         controls = generate_controls(flooded, profile.controls, peer_names(peers))
         return replace(flooded, operations=(*flooded.operations, *controls))
     load = Load(rng.rounded(*profile.rate, 1), profile.reads, None, profile.option_share, profile.controls)
-    return replace(scenario, load=load, faults=_faults(rng, profile, peer_names(peers)))
+    faults = (
+        *_faults(rng, profile, peer_names(peers)),
+        *_worker_faults(rng, profile, worker_names(conditions.workers)),
+    )
+    return replace(scenario, load=load, faults=faults)
 
 
 def _random_past(seed: int, old_share: float) -> Past | None:
@@ -100,6 +111,20 @@ def _faults(rng: SeededEntropy, profile: Profile, ids: tuple[str, ...]) -> tuple
     times = rng.arrivals(FIRST_FAULT_S, profile.seconds, interval_s)
     faults = tuple(_fault(rng, at, _pick(rng, weights), ids, profile) for at in times)
     return faults or (_fault(rng, FIRST_FAULT_S, _pick(rng, weights), ids, profile),)
+
+
+def _worker_faults(rng: SeededEntropy, profile: Profile, names: tuple[str, ...]) -> Iterator[Fault]:
+    for at in rng.arrivals(FIRST_FAULT_S, profile.seconds, WORKER_FAULT_INTERVAL_S) if names else ():
+        do = _pick(rng, profile.worker_faults)
+        kind = FAULT_KINDS[do]
+        on: tuple[str, ...] = (rng.choice(names),)
+        to: tuple[str, ...] = ()
+        if kind.has_other_side and do != "partition":
+            to = (rng.choice(("leader", "follower")),)
+            if rng.with_probability(0.5):
+                on, to = to, on
+        for_s = None if kind.for_s is None else round(rng.choice(WORKER_DURATION_FACTORS) * rng.between(*kind.for_s), 3)
+        yield Fault(at=at, do=do, on=on, to=to, for_s=for_s, amount=kind.amount.draw(rng))
 
 
 def _pick(rng: SeededEntropy, weights: dict[str, float]) -> str:

@@ -11,6 +11,7 @@ import msgspec
 
 from quorate.netsim.scenario.scenario import (
     MAX_OPERATIONS,
+    MAX_WORKERS,
     Conditions,
     Fault,
     Flow,
@@ -18,8 +19,9 @@ from quorate.netsim.scenario.scenario import (
     Scenario,
     TaskFlow,
     peer_names,
+    worker_names,
 )
-from quorate.netsim.workload import sessions, shards
+from quorate.netsim.workload import sessions, shards, temporary
 from quorate.netsim.workload.clients import CLIENTS
 from quorate.netsim.workload.generators import GENERATORS
 from quorate.netsim.world.failpoints import ALL_FAILPOINTS
@@ -67,7 +69,7 @@ def validate(scenario: Scenario) -> None:
     _check_workload(scenario)
     for n, fault in enumerate(scenario.faults):
         _check_time(f"faults[{n}].at", fault.at, scenario.seconds)
-        _check_fault(f"faults[{n}]", fault, peer_names(scenario.conditions.peers))
+        _check_fault(f"faults[{n}]", fault, scenario.conditions)
     for n, operation in enumerate(scenario.operations):
         _check_time(f"operations[{n}].at", operation.at, scenario.seconds)
         _check_operation(f"operations[{n}]", operation, scenario.conditions)
@@ -84,6 +86,7 @@ def _check_conditions(conditions: Conditions) -> None:
     peers = peer_names(conditions.peers)
     (election_min_s, election_max_s) = conditions.election_s
     _require_range("conditions.spares", conditions.spares, 0, conditions.peers - 1)
+    _require_range("conditions.workers", conditions.workers, int(conditions.only_workers_run_tasks), MAX_WORKERS)
     _require_range("conditions.heartbeat_s", conditions.heartbeat_s, 0.001, election_min_s / 3.01)
     _require_range("conditions.election_s", election_max_s, election_min_s + 0.001, 10.0)
     for name in ("delay_s", "flush_s", "run_s"):
@@ -124,6 +127,10 @@ def _check_workload(scenario: Scenario) -> None:
         seconds = scenario.load_seconds
         text = f"got {load.rate:g} per second for {seconds:g} s, expected at most {MAX_OPERATIONS} operations in total"
         _require(load.rate * seconds <= MAX_OPERATIONS, "load.rate", text, "lower the rate or the duration")
+    if used & {*temporary.OPERATIONS, "workers"} and not conditions.workers:
+        raise ScenarioProblem("conditions.workers", "the scenario starts or stops workers", "set it to their number")
+    if conditions.workers and (conditions.raft_only or conditions.workflows_only or conditions.has_small_history):
+        raise ScenarioProblem("conditions.workers", "the checkers of this scenario do not cover workers", REMOVE)
     if used & {"roll_out", "rollouts"} and not any("2" in versions for versions in conditions.versions.values()):
         text = "the scenario rolls out handler version 2, but no peer has it"
         raise ScenarioProblem("conditions.versions", text, "install it on a peer, as in versions: {b: ['1', '2']}")
@@ -133,9 +140,12 @@ def _check_workload(scenario: Scenario) -> None:
         raise ScenarioProblem("conditions.workflows", "no peer can run the scenario's workflows", "set it to true")
 
 
-def _check_fault(path: str, fault: Fault, peers: tuple[str, ...]) -> None:
+def _check_fault(path: str, fault: Fault, conditions: Conditions) -> None:
     _require_choice(f"{path}.do", fault.do, FAULT_KINDS)
     kind = FAULT_KINDS[fault.do]
+    peers = (*peer_names(conditions.peers), *worker_names(conditions.workers if kind.applies_to_workers else 0))
+    is_aimed_at_any = conditions.workers and "trigger" in fault.on and not kind.applies_to_workers
+    _require(not is_aimed_at_any, f"{path}.on", f"{fault.do} cannot apply to a worker", "name a peer, not `trigger`")
     got = "none" if fault.amount is None else repr(fault.amount)
     expected = kind.amount.check(fault.amount)
     _require(not expected, f"{path}.amount", f"got {got}, expected {expected}", "correct the value")
@@ -155,6 +165,8 @@ def _check_operation(path: str, operation: Operation, conditions: Conditions) ->
     _require_choice(f"{path}.do", do, CLIENTS)
     _require_choice(f"{path}.via", operation.via, (*peer_names(conditions.peers), "any", "leader", "follower"))
     _require(has_key, f"{path}.key", "the key is missing", f"name the target of {do}, as in key: k1")
+    if do in temporary.OPERATIONS:
+        _require_choice(f"{path}.key", operation.key, worker_names(conditions.workers))
     if operation.flow is not None:
         _require(do == "submit", f"{path}.flow", f"{do} does not take a flow", REMOVE)
         _check_flow(f"{path}.flow", operation.flow, conditions)

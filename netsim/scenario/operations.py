@@ -70,6 +70,8 @@ class HandlerScript(StrictSpec, frozen=True):
         stage_invalid: Whether to also stage a task that the cluster will reject.
         loses_worker: Whether attempts are lost with their shared worker until the task runs isolated.
         generations: Number of further generations, in which the staged tasks stage tasks themselves.
+        recalls: If positive, the handler stages a task with the idempotency key that all handlers with this number
+            use, a task that depends on it, and a debounced one. This needs lookups in the history.
     """
 
     checkpoints: NonNegative = 0
@@ -78,6 +80,7 @@ class HandlerScript(StrictSpec, frozen=True):
     stage_invalid: bool = False
     loses_worker: bool = False
     generations: NonNegative = 0
+    recalls: NonNegative = 0
 
 
 class ScheduleParams(StrictSpec, frozen=True, tag="schedule"):

@@ -27,6 +27,7 @@ ParamsT = TypeVar("ParamsT", bound=StrictSpec)
 
 PEER_NAMES = "abcdefghi"
 MAX_PEERS = len(PEER_NAMES)
+MAX_WORKERS = 64
 MAX_OPERATIONS = 200_000
 DEFAULT_LIMITS = Limits()
 LOCAL_SHARD = "office"
@@ -61,6 +62,10 @@ class Conditions(StrictSpec, frozen=True):
     peers: Annotated[int, Meta(ge=1, le=MAX_PEERS)] = 3
     spares: int = 0
     """Number of peers that start outside the cluster and wait to be added. They are the peers with the last IDs."""
+    workers: Annotated[int, Meta(ge=0, le=MAX_WORKERS)] = 0
+    """Number of workers (temporary peers), which are named w1, w2 and so on. They start once there is a leader."""
+    only_workers_run_tasks: bool = False
+    """Whether the permanent peers lack the application's handlers. The worker w1 then runs after the faults."""
     delay_s: tuple[Delay, Delay] = (0.0001, 0.002)
     flush_s: tuple[Delay, Delay] = (0.0002, 0.001)
     run_s: tuple[Delay, Delay] = (0.001, 0.2)
@@ -267,3 +272,7 @@ class Scenario(StrictSpec, frozen=True):
 def peer_names(count: int) -> tuple[str, ...]:
     """Return the first `count` peer IDs: a, b, c and so on."""
     return tuple(PEER_NAMES[:count])
+
+
+def worker_names(count: int) -> tuple[str, ...]:
+    return tuple(f"w{n + 1}" for n in range(count))

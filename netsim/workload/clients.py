@@ -19,7 +19,7 @@ from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.proposer import ignore
 from quorate.netsim.scenario.scenario import Operation, TaskFlow
 from quorate.netsim.scenario.streams import OPERATION_STREAMS
-from quorate.netsim.workload import controls, sessions, shards
+from quorate.netsim.workload import controls, sessions, shards, temporary
 from quorate.netsim.workload.backups import BackupClient
 from quorate.netsim.workload.base import SharedState, SimClient
 from quorate.netsim.workload.coordination.barriers import BarrierClient, CounterClient, VoteClient
@@ -66,6 +66,7 @@ CLIENTS: dict[str, type[SimClient]] = {
     "vote": VoteClient,
     "increment": CounterClient,
     **dict.fromkeys(sessions.OPERATIONS, sessions.SessionRequestClient),
+    **dict.fromkeys(temporary.OPERATIONS, temporary.WorkerOperator),
 }
 """The client of each value of `Operation.do`."""
 

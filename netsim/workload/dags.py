@@ -69,7 +69,9 @@ def new_task(task_id: TaskId, behavior: HandlerBehavior, **fields: Any) -> NewTa
 def _build_task(leaf: TaskFlow, task_id: TaskId, key: str, after: tuple[TaskId, ...], position: int) -> NewTask:
     script = leaf.script or HandlerScript()
     effects = (script.snoozes, script.checkpoints, script.staged_tasks, script.stage_invalid, script.loses_worker)
-    behavior = HandlerBehavior(leaf.run_s, leaf.failures, *effects, generations=script.generations)
+    behavior = HandlerBehavior(
+        leaf.run_s, leaf.failures, *effects, generations=script.generations, recalls=script.recalls
+    )
     content = behavior.encode() + b"%d %d %d" % (leaf.priority, position, leaf.needs_success)
     return new_task(
         task_id,

@@ -32,7 +32,7 @@ from quorate.netsim.scenario.operations import (
     WorkflowRetry,
     WorkflowStop,
 )
-from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, TaskFlow, peer_names
+from quorate.netsim.scenario.scenario import Conditions, Flow, Operation, Scenario, TaskFlow, peer_names, worker_names
 from quorate.netsim.scenario.streams import GENERATOR_STREAMS
 from quorate.netsim.workload.dags import NAMESPACES
 from quorate.netsim.world.clock import SeededEntropy
@@ -462,6 +462,20 @@ def _repeats(rng: SeededEntropy, at: float, count: int, _conditions: Conditions)
         yield Operation(at=at + delay_s, do="submit", key=f"repeated{count}", flow=TaskFlow())
 
 
+def _recalls(rng: SeededEntropy, at: float, count: int, _conditions: Conditions) -> Iterator[Operation]:
+    """Generate a task whose handler repeats a submission so late that the first one may be only in the history."""
+    flow = TaskFlow(script=HandlerScript(recalls=1 + rng.below(6)))
+    yield Operation(at=at, do="submit", key=f"recalling{count}", flow=flow)
+
+
+def _workers(rng: SeededEntropy, at: float, _count: int, conditions: Conditions) -> Iterator[Operation]:
+    """Generate the stop or the kill of a worker and, usually, the start of its replacement."""
+    name = rng.choice(worker_names(conditions.workers))
+    yield Operation(at=at, do=rng.choice(("stop_worker", "kill_worker")), key=name)
+    if rng.with_probability(0.85):
+        yield Operation(at=at + rng.between(0.001, 1.0), do="start_worker", key=name)
+
+
 RULES: tuple[OnConflict, ...] = ("keep_majority", "keep_first", "compensate", "keep_latest", "merge")
 
 ON_PARTITION: tuple[OnPartition, ...] = ("stop", "finish", "continue")
@@ -526,6 +540,8 @@ GENERATORS: dict[str, OperationGenerator] = {
     "backups": _backups,
     "ignored_children": _ignored_children,
     "repeats": _repeats,
+    "recalls": _recalls,
+    "workers": _workers,
     "rollouts": _rollouts,
     "namespace_moves": _namespace_moves,
     "locks": _locks,

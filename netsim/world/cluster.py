@@ -23,6 +23,7 @@ from quorate.consensus.protocol.handler_rpc import RpcRequest, RpcResponse
 from quorate.consensus.protocol.ports import PeerId, Ports, WorkerPort
 from quorate.consensus.raft.core.identity import ForeignDataDirError
 from quorate.consensus.raft.core.recovery import MissingSnapshotError
+from quorate.consensus.replica.remote_history import RemoteHistory
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.consensus.storage.snapshot import InvalidSnapshotError
 from quorate.consensus.storage.wal_recovery import CorruptWalError, ForeignWalError
@@ -165,7 +166,12 @@ class SimCluster(Timeline):
         self.failpoint_watchers: dict[str, list[Callable[[PeerId], None]]] = {}
         """Functions that are called once, with the next peer that passes each failpoint."""
         self.hosts = {peer: SimHost(self, peer, self.stream(f"disk {peer}")) for peer in self.ids}
-        self.network = SimNetwork(self, self.hosts, self.stream, self.wake)
+        """The hosts of the permanent peers."""
+        self.all_hosts = dict(self.hosts)
+        """Those and the hosts of all temporary peers, including the departed ones."""
+        self.host_watchers: list[Callable[[SimHost], None]] = []
+        """Functions that are called with the host of each temporary peer before it starts."""
+        self.network = SimNetwork(self, self.all_hosts, self.stream, self.wake)
         if self.trace.messages:
             self.network.send_watchers.append(self._trace_message)
         self._apply_conditions()
@@ -174,11 +180,11 @@ class SimCluster(Timeline):
         return SeededEntropy(f"{self.seed} {name}")
 
     def _settings(self, peer: PeerId) -> PeerSettings:
-        return peer_config.build_settings(self.conditions, peer, self.initial_voters, self.hosts[peer].release)
+        return peer_config.build_settings(self.conditions, peer, self.initial_voters, self.all_hosts[peer].release)
 
     def info_of(self, peer: PeerId) -> PeerDescriptor:
         """Return the capabilities that a peer advertises, including its region, resources and handler versions."""
-        host = self.hosts[peer]
+        host = self.all_hosts[peer]
         info = peer_config.build_session_info(self.conditions, peer, self.info)
         return info if host.deployed is None else replace(info, declared=(*info.declared, host.deployed))
 
@@ -196,22 +202,39 @@ class SimCluster(Timeline):
         for pair, link in self.network.links.items():
             link.distance_s = conditions.region_delay_s.get("-".join(sorted(map(conditions.region_of, pair))), 0.0)
         for host in self.hosts.values():
-            host.disk.flush_s = conditions.flush_s
-            host.history.flush_s = conditions.history_flush_s
-            host.history.prunes = conditions.prunes_history
-            host.history.appended = self.history_rows
-            if conditions.drift:
-                host.rates.append(1.0 + conditions.drift * (2.0 * self.stream(f"drift {host.id}").random() - 1.0))
-                host.update_clock_rate()
+            self._configure(host)
+
+    def _configure(self, host: SimHost) -> None:
+        conditions = self.conditions
+        host.disk.flush_s = conditions.flush_s
+        host.history.flush_s = conditions.history_flush_s
+        host.history.prunes = conditions.prunes_history
+        host.history.appended = self.history_rows
+        if conditions.drift:
+            host.rates.append(1.0 + conditions.drift * (2.0 * self.stream(f"drift {host.id}").random() - 1.0))
+            host.update_clock_rate()
+
+    def add_temporary_host(self, peer: PeerId) -> SimHost:
+        """Add a stopped host with an empty disk, which has links only to the permanent peers."""
+        host = self.all_hosts[peer] = SimHost(self, peer, self.stream(f"disk {peer}"))
+        self._configure(host)
+        self.network.add_links(peer, self.ids)
+        for watcher in self.host_watchers:
+            watcher(host)
+        return host
 
     # --- Peers
 
     def running(self, peer: PeerId) -> Peer | None:
-        return self.hosts[peer].peer
+        return self.all_hosts[peer].peer
 
     def live(self) -> list[SimHost]:
-        """Return the hosts whose peer is running and not frozen."""
+        """Return the hosts whose permanent peer is running and not frozen."""
         return [host for host in self.hosts.values() if host.peer is not None and not host.freezes]
+
+    def live_replicas(self) -> list[SimHost]:
+        """Like `live`, but include the temporary peers."""
+        return [host for host in self.all_hosts.values() if host.peer is not None and not host.freezes]
 
     def live_peers(self) -> list[Peer]:
         return [host.peer for host in self.hosts.values() if host.peer is not None and not host.freezes]
@@ -240,7 +263,7 @@ class SimCluster(Timeline):
     def start(self, peer_id: PeerId, *, bootstrap: bool = False) -> Peer:
         """Start a peer and return it. Raises `Violation` if the peer fails to start."""
         self.try_start(peer_id, bootstrap=bootstrap)
-        if (host := self.hosts[peer_id]).peer is None:
+        if (host := self.all_hosts[peer_id]).peer is None:
             text = f"the simulated peer {peer_id} failed to start: {host.startup_error}"
             raise Violation("no_exception", text, self.now)
         return host.peer
@@ -250,7 +273,7 @@ class SimCluster(Timeline):
 
         A corrupted disk is replaced with an empty one as soon as the cluster can tolerate losing its data.
         """
-        host = self.hosts[peer_id]
+        host = self.all_hosts[peer_id]
         assert host.peer is None, f"cannot start peer {peer_id}, because it is already running"
         host.boot_id += 1
         host.startup_error = None
@@ -303,22 +326,22 @@ class SimCluster(Timeline):
 
     def kill(self, peer_id: PeerId) -> None:
         """Kill a peer's process, like `kill -9`."""
-        self._end_process(self.hosts[peer_id], "kill")
-        self.hosts[peer_id].disk.kill()
+        self.end_process(self.all_hosts[peer_id], "kill")
+        self.all_hosts[peer_id].disk.kill()
 
     def lose_power(self, peer_id: PeerId) -> None:
-        self._end_process(self.hosts[peer_id], "power")
+        self.end_process(self.hosts[peer_id], "power")
         self.hosts[peer_id].disk.lose_power()
         self.hosts[peer_id].blobs.lose_power()
 
     def tear_write(self, peer_id: PeerId) -> None:
         """Cut a peer's power in the middle of a write."""
-        self._end_process(self.hosts[peer_id], "power")
+        self.end_process(self.hosts[peer_id], "power")
         self.hosts[peer_id].disk.tear()
 
     def wipe(self, peer_id: PeerId) -> None:
         """Stop a peer and replace its disk with an empty one."""
-        self._end_process(self.hosts[peer_id], "wipe")
+        self.end_process(self.hosts[peer_id], "wipe")
         self.hosts[peer_id].disk.wipe()
         self.hosts[peer_id].history.wipe()
         self.hosts[peer_id].blobs.wipe()
@@ -329,7 +352,7 @@ class SimCluster(Timeline):
         restorers = (host.disk.take_image(), host.history.take_image(), host.blobs.take_image())
 
         def revert() -> None:
-            self._end_process(host, "kill")
+            self.end_process(host, "kill")
             self.record("revert", peer_id)
             for restore in restorers:
                 restore()
@@ -345,7 +368,8 @@ class SimCluster(Timeline):
                 self.unverified.remove(peer)
         return bool(self.unverified)
 
-    def _end_process(self, host: SimHost, cause: str) -> None:
+    def end_process(self, host: SimHost, cause: str) -> None:
+        """End the host's process, if it has one, and record `cause` in the trace."""
         if host.peer is None:
             return
         self.record(cause, host.id)
@@ -374,13 +398,13 @@ class SimCluster(Timeline):
 
     def freeze(self, peer_id: PeerId) -> None:
         """Suspend a peer, like SIGSTOP. Its connections stay open, but it reads nothing."""
-        host = self.hosts[peer_id]
+        host = self.all_hosts[peer_id]
         self.record("freeze", peer_id)
         host.freezes += 1
         host.step_at = NEVER
 
     def thaw(self, peer_id: PeerId) -> None:
-        host = self.hosts[peer_id]
+        host = self.all_hosts[peer_id]
         if not host.freezes:
             return
         host.freezes -= 1
@@ -421,7 +445,7 @@ class SimCluster(Timeline):
 
     def wake(self, peer_id: PeerId) -> None:
         """Schedule one iteration of the peer's event loop, which processes all input that has arrived by then."""
-        host = self.hosts[peer_id]
+        host = self.all_hosts[peer_id]
         at = self.now + (self.conditions.step_delay_s + sum(host.step_delays_s))
         if at < host.step_at and host.peer is not None and not host.freezes:
             host.step_at = at
@@ -525,7 +549,7 @@ class SimProcess:
             network=NetworkPort(world.network, host.id),
             disk=host.disk,
             work=self.work,
-            history=host.history,
+            history=RemoteHistory() if host.is_temporary else host.history,
             blobs=SimBlobs(host.blobs, self._after_disk_delay),
             failpoints=self,
             zones=host.zones,

@@ -7,6 +7,7 @@ import math
 from collections.abc import Callable
 
 from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.ports import PeerId, WorkerPort, Zones, only_utc
 from quorate.netsim.world.blobs import SimBlobFiles
 from quorate.netsim.world.clock import SeededEntropy, VirtualClock
@@ -32,6 +33,10 @@ class SimHost:
 
     def __init__(self, timeline: Timeline, peer_id: PeerId, disk_entropy: SeededEntropy) -> None:
         self.id = peer_id
+        self.is_temporary = is_temporary(peer_id)
+        """Whether the host runs one membership of a worker, whose peer does not use `history`."""
+        self.was_told_removed = False
+        """Whether a permanent peer has rejected a handshake of this worker, because it is no longer a member."""
         self.disk = SimDisk(timeline.after, disk_entropy, lambda: timeline.now)
         self.history = SimHistory(timeline.after)
         self.blobs = SimBlobFiles()

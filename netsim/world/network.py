@@ -7,15 +7,19 @@ Invariants:
   timeout.
 - Each link has its own random number generator, so its traffic does not affect other links. Faults on a link
   accumulate.
+- A temporary peer dials the permanent ones, and each of its connections carries both directions.
 """
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from itertools import permutations
 from typing import NamedTuple
 
 import msgspec
 
 from quorate.consensus.peer import Peer
+from quorate.consensus.protocol.commands import Done, Outcome, Refused
+from quorate.consensus.protocol.members import is_temporary
+from quorate.consensus.protocol.messages import Hello
 from quorate.consensus.protocol.ports import MAX_FRAME_BYTES, PeerId
 from quorate.netsim.world.clock import SeededEntropy
 from quorate.netsim.world.host import SimHost
@@ -25,6 +29,7 @@ QUEUE_BYTES = 64 * 1024 * 1024
 DROP_AFTER_S = 2.0
 """A connection is dropped after its link has been blocked for this long, like TCP_USER_TIMEOUT."""
 RECONNECT_S = 0.05
+ADMISSION_TIMEOUT_S = 5.0
 
 
 class SimConnection(msgspec.Struct, eq=False):
@@ -70,12 +75,20 @@ class SimNetwork:
     ) -> None:
         self._timeline = timeline
         self._hosts = hosts
+        self._stream = stream
         self._wake = wake
         self.delay_s = (0.0001, 0.001)
         self.links = {(a, b): SimLink(a, b, stream(f"link {a} {b}")) for a, b in permutations(hosts, 2)}
         self.dropped_connections = 0
+        self._dialled: dict[PeerId, Container[PeerId]] = {}
+        """The peers that each temporary peer wants to reach."""
         self.send_watchers: list[Callable[[PeerId, PeerId, bytes], None]] = []
         """Called with the source, the target and the frame whenever a peer sends on a connection."""
+
+    def add_links(self, peer: PeerId, others: Iterable[PeerId]) -> None:
+        for other in others:
+            for a, b in ((peer, other), (other, peer)):
+                self.links[a, b] = SimLink(a, b, self._stream(f"link {a} {b}"))
 
     # --- Sending
 
@@ -188,7 +201,8 @@ class SimNetwork:
 
     def _links_of(self, peer: PeerId) -> list[SimLink]:
         """Return the links between a peer and all other peers, in both directions."""
-        return [self.links[pair] for other in self._hosts if other != peer for pair in ((peer, other), (other, peer))]
+        pairs = [pair for other in self._hosts for pair in ((peer, other), (other, peer))]
+        return [self.links[pair] for pair in pairs if pair in self.links]
 
     def dial_all(self, peer: PeerId) -> None:
         """Schedule connection attempts between a peer and all other peers."""
@@ -196,6 +210,8 @@ class SimNetwork:
             self._dial_soon(link)
 
     def _dial_soon(self, link: SimLink) -> None:
+        if is_temporary(link.target):
+            link = self.links[link.target, link.source]
         if link.connection is None and not link.dialling:
             link.dialling = True
             self._timeline.after(RECONNECT_S, self._dial, link)
@@ -205,12 +221,58 @@ class SimNetwork:
         link.dialling = False
         source = self._hosts[link.source]
         target = self._hosts[link.target]
-        if link.blocked or self.links[link.target, link.source].blocked or source.freezes or target.freezes:
+        if self._is_obstructed(link) or source.peer is None or target.peer is None:
             return
-        if source.peer is not None and target.peer is not None:
-            if link.connection is None and source.peer.raft.can_send_hello and target.peer.raft.can_send_hello:
+        if link.connection is None and source.peer.raft.can_send_hello and target.peer.raft.can_send_hello:
+            if not source.is_temporary:
                 self._shake_hands(link, source.peer, target.peer)
+            elif target.id in self._dialled.get(source.id, ()):
+                self._request_admission(link, source.peer.hello(), target.peer)
+        self._dial_soon(link)
+
+    def _is_obstructed(self, link: SimLink) -> bool:
+        is_frozen = self._hosts[link.source].frozen or self._hosts[link.target].frozen
+        return is_frozen or bool(link.blocked or self.links[link.target, link.source].blocked)
+
+    def _request_admission(self, link: SimLink, hello: Hello, acceptor: Peer) -> None:
+        """Begin the handshake of a temporary peer. It ends when the acceptor answers or the dialler gives up."""
+        link.dialling = True
+        is_over = False
+
+        def end(outcome: Outcome | None) -> None:
+            nonlocal is_over
+            if is_over:
+                return
+            is_over = True
+            link.dialling = False
+            worker = self._hosts[link.source]
+            if worker.peer and self._hosts[link.target].peer is acceptor and not self._is_obstructed(link):
+                if isinstance(outcome, Done):
+                    self._connect_admitted(hello, worker.peer, acceptor)
+                elif isinstance(outcome, Refused) and outcome.reason == "removed":
+                    worker.was_told_removed = True
             self._dial_soon(link)
+
+        self._wake(link.target)
+        self._timeline.after(ADMISSION_TIMEOUT_S + 1.0, end, None)
+        deadline = acceptor.now() + ADMISSION_TIMEOUT_S
+        acceptor.temporary_peers.admit(hello, deadline, lambda outcome, _index: self._timeline.after(0.0, end, outcome))
+
+    def _connect_admitted(self, hello: Hello, worker: Peer, acceptor: Peer) -> None:
+        self._wake(acceptor.id)
+        if acceptor.on_hello(hello) is not None:
+            return
+        self._wake(worker.id)
+        is_accepted = worker.on_hello(acceptor.hello()) is None
+        links = (self.links[acceptor.id, worker.id], self.links[worker.id, acceptor.id])
+        for link in links if is_accepted else links[:1]:
+            link.connection = SimConnection()
+            link.blocked_since = None
+        acceptor.on_connected(worker.id)
+        if is_accepted:
+            worker.on_connected(acceptor.id)
+        else:
+            self.drop(acceptor.id, worker.id)
 
     def _shake_hands(self, link: SimLink, dialler: Peer, acceptor: Peer) -> None:
         source = link.source
@@ -251,12 +313,16 @@ class SimNetwork:
         if (dialler := self._hosts[source].peer) is not None:
             self._wake(source)
             dialler.on_disconnected(target)
+        if is_temporary(source) or is_temporary(target):
+            self.drop(target, source)
 
     def disconnect_others(self, me: PeerId, peers: Container[PeerId]) -> None:
         """Drop the connections between the peer `me` and every peer that is not in `peers`.
 
         If one of the disconnected peers tries to reconnect, its handshake is rejected.
         """
+        if is_temporary(me):
+            self._dialled[me] = peers
         for link in self._links_of(me):
             if (link.target if link.source == me else link.source) not in peers:
                 self.drop(link.source, link.target)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.consensus.protocol.commands import Limits, PeerDescriptor
 from quorate.consensus.protocol.config import LeaderConfig
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.settings import PeerSettings
 from quorate.netsim.scenario.operations import RATE_BOUND
@@ -61,6 +62,8 @@ def build_settings(
 
 def build_session_info(conditions: Conditions, peer: PeerId, base: PeerDescriptor) -> PeerDescriptor:
     """Add a peer's region, resources, handler signature and versions to the `base` info that all peers share."""
+    if conditions.only_workers_run_tasks and not is_temporary(peer):
+        return replace(base, handlers=("builtin.noop",), declared=(), region=conditions.region_of(peer))
     if conditions.outdated:
         signature = Signature(var_keyword=peer not in conditions.outdated)
         base = replace(base, declared=(Declaration(HANDLER, signature, idempotent=bool(base.declared)),))

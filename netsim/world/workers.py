@@ -31,6 +31,7 @@ from quorate.scheduling.model.task import (
     Succeeded,
     TaskError,
     TaskId,
+    TaskOptions,
 )
 from quorate.scheduling.model.ulid import derive
 
@@ -94,6 +95,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
         target: The namespace of the staged tasks and key, if it is not the task's own.
         generations: Number of further generations, in which the child tasks stage tasks in the same way.
         stalls: Number of initial attempts that find the handler changed or removed by a deploy.
+        recalls: See `HandlerScript.recalls`.
     """
 
     run_s: float
@@ -106,6 +108,7 @@ class HandlerBehavior(msgspec.Struct, frozen=True, omit_defaults=True):
     target: str = ""
     generations: int = 0
     stalls: int = 0
+    recalls: int = 0
 
     def encode(self) -> bytes:
         return msgspec.json.encode(self)
@@ -152,8 +155,22 @@ def _outcome_of(attempt: Attempt, behavior: HandlerBehavior) -> tuple[str, Attem
         return "snoozed", Snoozed(SNOOZE_MS)
     if attempt.attempt <= behavior.snoozes + behavior.failures:
         return "failed", Failed(ERROR)
+    if behavior.recalls:
+        return "succeeded", Succeeded(result_of(attempt.fence), _recall(attempt, behavior.recalls))
     return "succeeded", _success_with_effects(attempt, behavior) if behavior.stages else Succeeded(
         result_of(attempt.fence)
+    )
+
+
+def _recall(attempt: Attempt, number: int) -> tuple[NewTask, ...]:
+    key = f"recalled {number}"
+    (first, second, third) = (derive(attempt.task, n) for n in range(3))
+    namespace = attempt.namespace
+    debounced = TaskOptions(unique_key=key, debounce_ms=100)
+    return (
+        NewTask(first, HANDLER, _QUICK, namespace=namespace, key=key),
+        NewTask(second, HANDLER, _QUICK, namespace=namespace, after=(first,), run_after_failure=True),
+        NewTask(third, HANDLER, HandlerBehavior(0.01, number % 2).encode(), namespace=namespace, options=debounced),
     )
 
 

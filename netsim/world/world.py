@@ -10,10 +10,12 @@ from quorate.consensus.protocol.commands import Claim
 from quorate.consensus.protocol.members import ConfChange
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.replica.proposer import ignore
-from quorate.netsim.scenario.scenario import Fault
+from quorate.netsim.scenario.scenario import Conditions, Fault, worker_names
+from quorate.netsim.scenario.trace import Trace
 from quorate.netsim.world.cluster import OPERATOR_POLL_S, SimCluster
 from quorate.netsim.world.faults.base import ActiveFault
 from quorate.netsim.world.faults.registry import FAULT_KINDS
+from quorate.netsim.world.temporary import WorkerService
 
 
 class World(SimCluster):
@@ -21,6 +23,13 @@ class World(SimCluster):
 
     _injections: Sequence[ActiveFault] = ()
     _fault_count = 0
+
+    def __init__(
+        self, seed: int, peers: int = 3, conditions: Conditions | None = None, trace: Trace | None = None
+    ) -> None:
+        super().__init__(seed, peers, conditions, trace)
+        self.workers = {name: WorkerService(self, name) for name in worker_names(self.conditions.workers)}
+        """The workers (temporary peers), by name. All are initially stopped."""
 
     @property
     def active_faults(self) -> list[ActiveFault]:
@@ -88,6 +97,8 @@ class World(SimCluster):
         for peer_id, host in self.hosts.items():
             if host.peer is None and host.startup_error is None:
                 self.try_start(peer_id)
+        if self.conditions.only_workers_run_tasks:
+            next(iter(self.workers.values())).start()
         if self.conditions.spares or self.conditions.raft_only:
             self._add_missing_members()
 

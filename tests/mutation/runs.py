@@ -7,6 +7,7 @@ from quorate.netsim.runner.swarm import generate_scenario
 from quorate.netsim.scenario.operations import (
     BackupParams,
     DeployParams,
+    HandlerScript,
     KvParams,
     LockParams,
     OutboxParams,
@@ -439,4 +440,14 @@ REPLACED = Scenario(
         Operation(at=7.0, do="submit", via="c", key="k5"),
     ),
     faults=(Fault(at=4.5, do="replace", on=("c",), for_s=0.9),),
+)
+RECALLED = Scenario(
+    name="a new worker repeats a submission that is only in the history",
+    seconds=7.0,
+    conditions=Conditions(peers=1, workers=1, only_workers_run_tasks=True, tombstone_bytes=1),
+    operations=(
+        *[Operation(at=at, do="submit", key=f"k{at}", flow=TaskFlow(script=HandlerScript(recalls=1))) for at in (2, 6)],
+        Operation(at=3.0, do="stop_worker", key="w1"),
+        Operation(at=4.0, do="start_worker", key="w1"),
+    ),
 )

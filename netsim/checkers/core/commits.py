@@ -116,7 +116,7 @@ class CommitTracker(Invariant):
         commit = progress.commit
         if log.changed_from < UNCHANGED:
             self._check_overwrite(host, log)
-        checked_to = self._checked_to[me]
+        checked_to = self._checked_to.get(me, self.first_index)
         if commit == progress.commit_before or commit <= checked_to:
             return
         self._checked_to[me] = commit
@@ -141,7 +141,7 @@ class CommitTracker(Invariant):
         """Check that a truncation removed no entry that this peer knew to be committed."""
         lowest = log.changed_from
         log.changed_from = UNCHANGED
-        for index in range(max(lowest, self.first_index + 1), self._checked_to[host.id] + 1):
+        for index in range(max(lowest, self.first_index + 1), self._checked_to.get(host.id, self.first_index) + 1):
             first = self.committed.get(index)
             if first is not None and not log.holds(index, first.term):
                 raise self.violation(f"peer {host.id} truncated committed log entry {index}")

@@ -47,6 +47,7 @@ class ReplicasConverge(Checker):
         if len(peers) != len(self.world.ids):
             down = sorted(set(self.world.ids) - {peer.id for peer in peers})
             return f"not all {len(self.world.ids)} peers are running; down: {', '.join(down)}"
+        peers = [host.live_peer for host in self.world.live_replicas()]
         if len({(peer.machine.index, peer.machine.state_hash) for peer in peers}) != 1:
             positions = [
                 f"{peer.id}: {peer.raft.role}, term {peer.raft.term}, applied index {peer.machine.index}"
@@ -63,6 +64,7 @@ class ReplicasConverge(Checker):
         peers = self.world.live_peers()
         if len(peers) != len(self.world.ids):
             super().end()
+        peers = [host.live_peer for host in self.world.live_replicas()]
         behind = min(peers, key=lambda peer: peer.machine.index).machine
         ahead = max(peers, key=lambda peer: peer.machine.index)
         age_ms = ahead.replica.cluster_time.elapsed() - ahead.machine.elapsed
@@ -90,7 +92,7 @@ class HistoriesEqual(TaskEventChecker):
     def on_task_event(self, event: TaskEvent) -> None:
         if event.kind == "submitted" and event.record.key:
             # The peer that emitted the event may have crashed, and the one being checked may lag behind.
-            machines = [host.peer.machine for host in self.world.hosts.values() if host.peer is not None]
+            machines = [host.peer.machine for host in self.world.all_hosts.values() if host.peer is not None]
             newest = max(machines, key=lambda machine: machine.index)
             self._expired_at_submission[event.task] = newest.history_floor().end_seqs
 

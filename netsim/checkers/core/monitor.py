@@ -31,7 +31,7 @@ class InvariantMonitor:
     def __init__(self, world: World, record: ClientRecord, classes: Sequence[type[Checker]]) -> None:
         self._world = world
         progress, event_log = self._progress, self._event_log = ProgressTracker(), MergedEventLog()
-        logs = {host.id: DurableLog(host) for host in world.hosts.values()}
+        logs = self._logs = {host.id: DurableLog(host) for host in world.hosts.values()}
         past = world.conditions.past
         commits = CommitTracker(progress, logs, first_index=past.index if past else FIRST_INDEX)
         checkers = [cls(world, record, progress, event_log, logs, commits) for cls in classes]
@@ -46,10 +46,17 @@ class InvariantMonitor:
         self._message_checkers = [checker for checker in checkers if isinstance(checker, MessageChecker)]
         self._next_periodic_at = dict.fromkeys(world.ids, 0.0)
         self._fired: Counter[CheckTrigger] = Counter()
+        world.host_watchers.append(self._add_host)
         world.start_watchers.append(event_log.watch)
         world.watchers.append(self._step)
         if self._message_checkers:
             world.network.send_watchers.append(self._on_send)
+
+    def _add_host(self, host: SimHost) -> None:
+        log = DurableLog(host)
+        log.listeners = self._logs[self._world.ids[0]].listeners  # The checkers listen to all logs alike.
+        self._logs[host.id] = log
+        self._next_periodic_at[host.id] = 0.0
 
     def _step(self, host: SimHost) -> None:
         for step in self._steps[CheckTrigger.STEP]:
@@ -79,7 +86,7 @@ class InvariantMonitor:
             checker.read(entry)
 
     def _on_send(self, source: str, target: str, frame: bytes) -> None:
-        raft = self._world.hosts[source].live_peer.raft
+        raft = self._world.all_hosts[source].live_peer.raft
         message = codec.decode_message(frame)
         for checker in self._message_checkers:
             checker.on_message(raft, target, message)

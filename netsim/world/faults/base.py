@@ -59,7 +59,7 @@ class ActiveFault(InjectedFault):
         label = FAULT_STREAMS.get(spec.do, spec.do)
         self.rng = world.stream(f"fault {spec.at!r} {label} {','.join(spec.on)} {','.join(spec.to)}")
         self.targets = resolve_peers(world, spec.on or ("all",))
-        self.hosts = [world.hosts[peer] for peer in self.targets]
+        self.hosts = [world.all_hosts[peer] for peer in self.targets]
         named = resolve_peers(world, spec.to or ("others",), self.targets)
         self.other_side = [peer for peer in named if peer not in self.targets]
         self.took_effect = False
@@ -69,7 +69,8 @@ class ActiveFault(InjectedFault):
 
     def links(self) -> list[SimLink]:
         """Return the links from the targets to the other side."""
-        return [self.world.network.links[a, b] for a in self.targets for b in self.other_side]
+        links = self.world.network.links
+        return [links[a, b] for a in self.targets for b in self.other_side if (a, b) in links]
 
     def live_peers(self) -> list[Peer]:
         return [peer for peer in self.world.live_peers() if peer.id in self.targets]
@@ -111,13 +112,16 @@ class ActiveFault(InjectedFault):
 def resolve_peers(world: SimCluster, names: tuple[str, ...], targets: Container[PeerId] = ()) -> list[PeerId]:
     """Convert peer IDs and role names, such as `leader`, to a sorted list of distinct peer IDs.
 
-    The role `follower` selects one running peer, and `others` all peers that are not in `targets`.
+    The role `follower` selects one running peer, and `others` all peers that are not in `targets`. The name of a
+    worker selects its current process, if it has one. Only the `others` beside some targets include workers.
     """
+    workers = [host.id for host in world.all_hosts.values() if host.is_temporary and host.peer is not None]
     leader = world.leader()
     roles = {
         "leader": [] if leader is None else [leader.id],
         "follower": [peer.id for peer in world.live_peers() if peer is not leader][:1],
         "all": list(world.ids),
-        "others": [peer for peer in world.ids if peer not in targets],
+        "others": [peer for peer in (*world.ids, *(workers if targets else ())) if peer not in targets],
+        **{peer.partition(".")[0]: [peer] for peer in workers},
     }
-    return [peer for peer in world.ids if any(peer in roles.get(name, [name]) for name in names)]
+    return [peer for peer in (*world.ids, *workers) if any(peer in roles.get(name, [name]) for name in names)]

@@ -39,6 +39,7 @@ class FaultKind(NamedTuple):
         for_s: The range of random durations, or None if the fault does not use `for_s`.
         has_other_side: The fault uses `to`.
         is_cluster_wide: The fault does not use `on`.
+        applies_to_workers: `on` and `to` may name workers.
         counted_when_triggered: The fault is counted when it strikes instead of when it is injected.
     """
 
@@ -47,6 +48,7 @@ class FaultKind(NamedTuple):
     amount: Amount = Amount()
     has_other_side: bool = False
     is_cluster_wide: bool = False
+    applies_to_workers: bool = False
     counted_when_triggered: bool = False
 
 
@@ -79,7 +81,7 @@ _SITE_JUMP = Amount(lambda rng: rng.choice(SITE_JUMPS_S), JUMP_BOUNDS_S)
 _RATE = Amount(lambda rng: rng.rounded(0.99, 1.01, 4), (1.0 - RATE_BOUND, 1.0 + RATE_BOUND))
 """Quorate's guarantees do not cover more drift than the peers are configured to tolerate."""
 
-_on_links = partial(FaultKind, has_other_side=True)
+_on_links = partial(FaultKind, has_other_side=True, applies_to_workers=True)
 _on_cluster = partial(FaultKind, is_cluster_wide=True)
 
 FAULT_KINDS: dict[str, FaultKind] = {
@@ -91,8 +93,8 @@ FAULT_KINDS: dict[str, FaultKind] = {
     "stall": _on_links(links.stall, (0.05, 1.5)),
     "slow_link": _on_links(links.slow_down, (0.3, 3.0), _seconds(0.02, 0.3, limit=MAX_DELAY_S)),
     "stale_frames": _on_links(links.deliver_stale_frames, None, _seconds(0.05, 0.8, limit=MAX_DELAY_S)),
-    "freeze": FaultKind(processes.freeze, (0.1, 6.0)),
-    "starve": FaultKind(processes.starve, (1.0, 9.0), _seconds(0.05, 0.4)),
+    "freeze": FaultKind(processes.freeze, (0.1, 6.0), applies_to_workers=True),
+    "starve": FaultKind(processes.starve, (1.0, 9.0), _seconds(0.05, 0.4), applies_to_workers=True),
     "kill": FaultKind(processes.outage, (0.0, 2.0)),
     "kill_at": FaultKind(processes.arm_failpoint, (0.5, 5.0), _FAILPOINT, counted_when_triggered=True),
     "power": FaultKind(partial(processes.outage, stop=SimCluster.lose_power), (0.0, 2.0)),

@@ -38,6 +38,7 @@ from tests.mutation.mutants import (
     retries,
     scheduler,
     submissions,
+    temporary_peers,
     updates,
     upgrades,
     workflows,
@@ -464,6 +465,9 @@ _ALL = (
     Mutant(workflows.start_journal_at_newest_runtime_version, "", ("workflow_sleeps_through_rollback",)),
     Mutant(workflows.start_journal_at_oldest_runtime_version, "", ("feature_level_rises_between_two_workflows",)),
     Mutant(workflows.ignore_runtime_version_of_journal, "", ("feature_level_rises_between_two_workflows",)),
+    Mutant(temporary_peers.keep_records_of_departed_workers, checkers=[("workers_come_and_go", runs.RECALLED)]),
+    Mutant(temporary_peers.skip_remote_lookup_of_keys, checkers=[("no_duplicates", runs.RECALLED)]),
+    Mutant(temporary_peers.skip_lookup_of_dependencies, checkers=[("old_tasks_found", runs.RECALLED)]),
 )
 
 MUTANTS: dict[str, Mutant] = {mutant.name: mutant for mutant in _ALL}

@@ -20,7 +20,7 @@ def test_every_workload_is_combined_with_every_fault() -> None:
         covered.update((work, fault.do) for work in scenario.load.controls for fault in scenario.faults)
     unsharded = GENERATORS.keys() - PROFILES["shards"].controls.keys()
     unsharded -= {"backups", "ignored_children", "repeats"}  # The `procedures` profile combines these with its faults.
-    unsharded.remove("interventions")
+    unsharded -= {"interventions", "recalls", "workers"}
     kinds = FAULT_KINDS.keys() - {"campaign"}  # Only the profile without tasks forces elections.
     kinds.remove("faulty_release")  # It needs an available older voter, which other faults would take away.
     kinds -= {"restore", "recover", "replace"}

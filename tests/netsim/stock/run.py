@@ -61,8 +61,8 @@ class StockWorld(World):
         self.network.dial_all(host.id)
         self.wake(host.id)
 
-    def _end_process(self, host: SimHost, how: str) -> None:
-        super()._end_process(host, how)
+    def end_process(self, host: SimHost, how: str) -> None:
+        super().end_process(host, how)
         if how == "power":
             self.invariants.forget(host.id)
 
