@@ -121,7 +121,8 @@ test-lowest: venv ## test the lowest declared version of each dependency, and ol
 test-pythons: venv ## run the workflow, interruption and client tests on the other supported Pythons (PYTHONS=... selects them)
 	@$(BIN)/python -m tests.release.matrix --jobs $(JOBS) pythons $(PYTHONS)
 
-test-supervisors: venv ## follow the deployment guides under systemd and Docker; this needs root privileges
+test-supervisors: venv ## follow the deployment guides under systemd, Docker and Kubernetes; this needs root privileges
+	@$(BIN)/python -m tests.supervisors.kubernetes
 	@$(SUDO) .ci/debian-root
 	@$(SUDO) $(BIN)/python -B -m pytest -p no:cacheprovider --timeout=1200 tests/supervisors $(ARGS)
 

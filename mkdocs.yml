@@ -114,6 +114,7 @@ nav:
       - operations/dashboard.md
       - operations/monitoring.md
       - operations/capacity.md
+      - operations/worker-deployments.md
       - operations/growing.md
       - operations/joining.md
       - operations/replacement.md

@@ -18,7 +18,7 @@ x-peer: &peer
     setup: {condition: service_completed_successfully}
   init: true
   restart: unless-stopped
-  # Shutdown takes at most `timeouts.shutdown_s` (7 s) plus 5 s, and Docker's default is 10 s.
+  # Keep this 10 s above `timeouts.shutdown_s` in cluster.yaml.
   stop_grace_period: 60s
   healthcheck:
     test:
@@ -60,6 +60,31 @@ services:
       - ./cluster.yaml:/etc/quorate/cluster.yaml:ro
       - c-secrets:/etc/quorate/secrets:ro
       - c-data:/var/lib/quorate
+
+  # Optional workers, which run the application in place of the peers. See docs/operations/worker-deployments.md.
+  worker:
+    <<: *container
+    profiles: [worker]
+    image: shop:1.0
+    command: [worker, shop.tasks, --set=timeouts.shutdown_s=300, --http=127.0.0.1:8101]
+    environment:
+      QUORATE_ENDPOINTS: https://a:8101,https://b:8101,https://c:8101
+      QUORATE_JOIN_TOKEN: ${WORKER_TOKEN:-}
+    init: true
+    restart: unless-stopped
+    # Keep this 10 s above `timeouts.shutdown_s`.
+    stop_grace_period: 310s
+    healthcheck:
+      test:
+        - CMD
+        - python3
+        - -c
+        - |
+          import urllib.request
+          urllib.request.build_opener(urllib.request.ProxyHandler({})).open("http://127.0.0.1:8101/readyz", timeout=3)
+      interval: 10s
+      timeout: 5s
+      start_period: 60s
 
   # Root owns the secrets, and shares each peer's files with the peers' group. That needs no capability.
   setup:

@@ -20,6 +20,7 @@ services:
       - peer
       - --module=shop.tasks
       - --socket=/run/quorate/quorate.sock
+      - --set=timeouts.shutdown_s=50
       # The port is for the dashboard. It requires a token but has no TLS, so it is published only on 127.0.0.1.
       # Remove these two options and `ports` if you do not need it.
       - --http=0.0.0.0:8101
@@ -29,7 +30,7 @@ services:
     volumes:
       - data:/var/lib/quorate
       - socket:/run/quorate
-    # Shutdown takes at most `timeouts.shutdown_s` (7 s) plus 5 s, and Docker's default is 10 s.
+    # Keep this 10 s above `timeouts.shutdown_s`.
     stop_grace_period: 60s
     healthcheck:
       test: [CMD, quorate, status]

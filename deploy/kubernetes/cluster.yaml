@@ -20,8 +20,10 @@ peers:
     data: /var/lib/quorate/data
 # The names of the client Service, and `localhost` for `kubectl port-forward`.
 host_names: [quorate, quorate.quorate, quorate.quorate.svc, quorate.quorate.svc.cluster.local, localhost]
-# The modules of your handlers, which must be installed in the image.
+# The modules of your handlers, which must be installed in the image. Leave it empty if workers run them.
 modules: []
+# Keep this 10 s below `terminationGracePeriodSeconds`.
+timeouts: {shutdown_s: 50}
 tls: {ca: certs/ca.pem, cert: 'certs/{id}.pem', key: 'certs/{id}.key'}
 # Without `tokens`, the HTTPS port requires a client certificate, which the kubelet's probes do not have.
 tokens: {file: tokens.yaml}

@@ -71,7 +71,7 @@ spec:
       automountServiceAccountToken: false
       # Service links would add QUORATE_* variables to the environment.
       enableServiceLinks: false
-      # Shutdown takes at most `timeouts.shutdown_s` (7 s) plus 5 s.
+      # Keep this 10 s above `timeouts.shutdown_s` in cluster.yaml.
       terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:

@@ -9,8 +9,12 @@ ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
 CLUSTER_GUIDE = (ROOT / "docs/operations/deployment.md").read_text("utf-8")
 LONE_GUIDE = (ROOT / "docs/operations/one-machine.md").read_text("utf-8")
+WORKER_GUIDE = (ROOT / "docs/operations/worker-deployments.md").read_text("utf-8")
+DEPLOY_GUIDE = (DEPLOY / "README.md").read_text("utf-8")
 KUBERNETES_OBJECTS = list(yaml.safe_load_all((DEPLOY / "kubernetes/manifests.yaml").read_text("utf-8")))
 (STATEFUL_SET,) = [each for each in KUBERNETES_OBJECTS if each["kind"] == "StatefulSet"]
+DEPLOYMENT = yaml.safe_load((DEPLOY / "kubernetes/workers.yaml").read_text("utf-8"))
+SCALED_OBJECT = yaml.safe_load((DEPLOY / "kubernetes/autoscaling.yaml").read_text("utf-8"))
 
 
 def find_block(page: str, heading: str, start: str = "") -> str:

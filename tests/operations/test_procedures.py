@@ -44,6 +44,7 @@ PAGES_WITHOUT_PROCEDURE = {
     "partitions": "The feature is provisional, and test_partitions.py runs the commands.",
     "sharding": "The feature is provisional, and tests/live/test_shard_operations.py has its procedures.",
     "stalled-tasks": "Its remedies act on single tasks. Every batch resumes, readies, retries and cancels some.",
+    "worker-deployments": "It needs Kubernetes and Docker, under which tests/supervisors runs the commands.",
 }
 
 _batch_numbers = itertools.count()

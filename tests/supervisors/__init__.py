@@ -1,1 +1,1 @@
-"""Follow the deployment guides under real systemd and Docker. Only `make test-supervisors` collects these tests."""
+"""Follow the deployment guides under systemd, Docker and Kubernetes. Only `make test-supervisors` collects them."""

@@ -5,6 +5,9 @@ from pathlib import Path
 GATE = "/var/lib/quorate/gate"
 """The task `shop.wait` runs until this file exists."""
 
+SCRATCH_GATE = "/tmp/gate"
+"""The task `shop.sleep` begins to sleep when this file exists. A worker's container can write only there."""
+
 PROJECT = """
 [build-system]
 requires = ["hatchling"]
@@ -29,6 +32,13 @@ def version():
 def wait():
     while not os.path.exists({GATE!r}):
         time.sleep(0.1)
+    return VERSION
+
+@quorate.task("shop.sleep", timeout=900)
+def sleep(seconds: float):
+    while not os.path.exists({SCRATCH_GATE!r}):
+        time.sleep(0.5)
+    time.sleep(seconds)
     return VERSION
 
 @quorate.task("shop.log")

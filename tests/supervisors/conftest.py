@@ -1,3 +1,4 @@
+import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -7,10 +8,11 @@ from typing import Protocol
 
 import pytest
 
-from tests.deploy.files import CLUSTER_GUIDE, find_block
+from tests.deploy.files import CLUSTER_GUIDE, DEPLOY, find_block
 from tests.release.environments import ROOT, run
 from tests.supervisors.application import write_project
 from tests.supervisors.hosts import DEBIAN, Host
+from tests.supervisors.images import build_images
 
 
 class Boot(Protocol):
@@ -60,6 +62,20 @@ def installation(directory: Path, wheels: Path) -> Path:
     layer.mkdir()
     (host.directory / "changes/opt").rename(layer / "opt")
     return layer
+
+
+@pytest.fixture(scope="session")
+def engine(directory: Path, wheels: Path) -> Iterator[Host]:
+    """A host with Docker and the images."""
+    with Host(directory / "docker") as host:
+        host.boot(layers=[wheels], has_docker=True)
+        host.callback(host.print_journal)
+        build_images(host)
+        shutil.copytree(DEPLOY, host.path("/root/deploy"))
+        # The guides also run the command outside the containers.
+        host.run("docker cp $(docker create quorate:0.1.0):/opt/quorate /opt")
+        host.run("ln -sf /usr/bin/python3 /opt/quorate/bin/python3")
+        yield host
 
 
 @pytest.fixture

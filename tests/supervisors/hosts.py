@@ -49,15 +49,16 @@ class Host(ExitStack):
         self.pid = 0
         """The ID of the host's systemd, as the tests see it."""
 
-    def boot(self, *, layers: Sequence[Path] = (), has_docker: bool = False) -> None:
+    def boot(self, *, layers: Sequence[Path] = (), has_docker: bool = False, has_pods: bool = False) -> None:
         """Start the host, and wait for its services. The files in `layers` are added to its root directory."""
         for name in ("root", "changes", "scratch", "docker"):
             (self.directory / name).mkdir(parents=True)
         options = [f"--machine={self.directory.name}"]
+        if has_docker or has_pods:
+            # A container runtime cannot put its own overlays on an overlay.
+            options += ["--system-call-filter=@keyring bpf", f"--bind={self.directory}/docker:/var/lib/docker"]
         if has_docker:
-            options += ["--system-call-filter=@keyring bpf", f"--bind-ro={ROOT}:/srv/checkout"]
-            # Docker cannot put its own overlays on an overlay.
-            options += [f"--bind={self.directory}/docker:/var/lib/docker", f"--bind-ro={DEBIAN}/python.tar:/python.tar"]
+            options += [f"--bind-ro={ROOT}:/srv/checkout", f"--bind-ro={DEBIAN}/python.tar:/python.tar"]
         else:
             options += [f"systemd.mask={unit}" for unit in ("docker.service", "docker.socket", "containerd.service")]
         cgroup_root = next(each.mountpoint for each in psutil.disk_partitions(all=True) if each.fstype == "cgroup2")

@@ -1,51 +1,19 @@
-"""Build the images of deploy/README.md, and run the Compose files and the pod of the manifests under Docker."""
+"""Run the Compose files and the pod of the manifests under Docker."""
 
+import json
 import re
 import shlex
-import shutil
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import yaml
 
-from tests.deploy.files import DEPLOY, LONE_GUIDE, STATEFUL_SET, find_block
-from tests.supervisors.application import write_project
+from tests.deploy.files import DEPLOY, DEPLOY_GUIDE, LONE_GUIDE, STATEFUL_SET, WORKER_GUIDE, find_block
+from tests.supervisors.application import SCRATCH_GATE
 from tests.supervisors.hosts import Host
 
-README = (DEPLOY / "README.md").read_text("utf-8")
-RECIPE = find_block(README, "Docker", "FROM")
 POD = STATEFUL_SET["spec"]["template"]["spec"]
 (CONTAINER,) = POD["containers"]
-
-# The hosts reach no registry, so this image takes the name of the official one.
-BASE_IMAGE = """
-FROM scratch
-ADD python.tar /
-COPY index /srv/index
-COPY pip.conf /etc/
-RUN python3 -m venv /usr/local
-"""
-
-
-@pytest.fixture(scope="module")
-def engine(directory: Path, wheels: Path) -> Iterator[Host]:
-    """A host with Docker, Quorate's image, and the image of `shop` to which the recipe has added Quorate."""
-    with Host(directory / "docker") as host:
-        host.boot(layers=[wheels], has_docker=True)
-        host.callback(host.print_journal)
-        (base,) = re.findall(r"^FROM (\S+)", RECIPE)
-        host.write("/root/base/Dockerfile", BASE_IMAGE)
-        host.run(f"cp -r /python.tar /srv/index /etc/pip.conf base; docker build --tag {base} base")
-        host.run("cd /srv/checkout\n" + find_block(README, "Docker", "docker build"))
-        write_project(host.path("/root/shop"), "1.0")
-        host.write("/root/shop/Dockerfile", RECIPE)
-        host.run("cp quorate-*.whl shop; docker build --tag shop shop")
-        shutil.copytree(DEPLOY, host.path("/root/deploy"))
-        # The guides also run the command outside the containers.
-        host.run("docker cp $(docker create quorate:0.1.0):/opt/quorate /opt")
-        host.run("ln -sf /usr/bin/python3 /opt/quorate/bin/python3")
-        yield host
 
 
 @pytest.fixture
@@ -76,17 +44,46 @@ def test_compose_services_form_a_cluster(host: Host) -> None:
     def run(script: str) -> str:
         return host.run(f"cd deploy/compose\n{script}")
 
-    assert "world" in run(find_block(README, "Compose", "docker compose up"))
+    assert "world" in run(find_block(DEPLOY_GUIDE, "Compose", "docker compose up"))
     # Docker may give every container a proxy, which the health check must ignore.
     run("docker compose exec -e https_proxy=http://127.0.0.1:9 a " + shlex.join(read_health_check()))
     assert "config_warning" not in run("docker compose logs")
     for peer in "abc":
         assert run(f"docker compose exec {peer} find /etc/quorate -name '*.key' -printf %f") == f"{peer}.key"
-    run(find_block(README, "Compose", "docker compose run"))
+    run(find_block(DEPLOY_GUIDE, "Compose", "docker compose run"))
 
     run("docker compose run --rm admin certs rotate /etc/quorate/cluster.yaml; docker compose run --rm setup")
     run("docker compose cp a:/etc/quorate/secrets/a.pem /root")
     host.wait_for_certificate("localhost", "a.pem")
+
+
+def test_compose_workers_scale_and_finish_their_tasks_when_they_are_replaced(host: Host) -> None:
+    def run(script: str) -> str:
+        return host.run(f"cd deploy/compose\n{script}")
+
+    def list_roles() -> list[str]:
+        return sorted(member["role"] for member in json.loads(run(f"{admin} member list -o json")))
+
+    admin = "docker compose run --rm -T admin"
+    run(find_block(DEPLOY_GUIDE, "Compose", "docker compose up"))
+    voters = run("docker compose ps --quiet a b c")
+    commands = find_block(WORKER_GUIDE, "Docker Compose")
+    run(commands)
+    assert list_roles() == ["voter"] * 3 + ["worker"] * 2
+
+    # The task outlasts the default shutdown time and Docker's default grace period.
+    run(f"for id in $(docker compose ps --quiet worker); do docker exec $id touch {SCRATCH_GATE}; done")
+    task = run(f"{admin} submit shop.sleep seconds=30").strip()
+    host.wait_for(f"cd deploy/compose; {admin} task show {task} -o json | jq -e .started_at")
+    scale = commands.splitlines()[-1]
+    run(f"sed -i s/shop:1.0/shop:1.1/ compose.yaml; {scale}")
+    finished = json.loads(run(f"{admin} task show {task} -o json"))
+    assert (finished["result"], finished["attempt"]) == ("1.0", 1)
+    assert "1.1" in run(f"{admin} submit shop.version --wait")
+
+    run(scale.replace("worker=2", "worker=0"))
+    assert list_roles() == ["voter"] * 3
+    assert run("docker compose ps --quiet a b c") == voters
 
 
 def read_health_check() -> list[str]:
@@ -127,7 +124,7 @@ def probe(address: str, kind: str) -> str:
 def test_pods_form_a_cluster_once_their_names_resolve(host: Host) -> None:
     peers = yaml.safe_load((DEPLOY / "kubernetes/cluster.yaml").read_text("utf-8"))["peers"]
     addresses = {peer["id"]: f"10.0.1.{number}" for number, peer in enumerate(peers, 10)}
-    host.run("cd deploy/kubernetes\n" + find_block(README, "Kubernetes").partition("kubectl")[0])
+    host.run("cd deploy/kubernetes\n" + find_block(DEPLOY_GUIDE, "Kubernetes").partition("kubectl")[0])
     project_volume(host, "..first")
     host.run("docker network create --subnet=10.0.1.0/24 pods; touch hosts")
     for name, address in addresses.items():

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.deploy.files import LONE_GUIDE, find_block
+from tests.deploy.files import LONE_GUIDE, WORKER_GUIDE, find_block
 from tests.supervisors.application import GATE, write_project
 from tests.supervisors.conftest import Boot
 from tests.supervisors.hosts import Host
@@ -125,3 +125,15 @@ def test_override_runs_release_directories_as_the_web_user(host: Host) -> None:
 
     host.run(f"ln -sfn 2.1 /srv/shop/current; {RELOAD}")
     assert ask(host, "submit shop.version --wait")["result"] == "2.1"
+
+
+def test_first_example_of_the_worker_guide_runs_a_workflow_on_a_worker(boot: Boot) -> None:
+    host = boot("laptop")
+    host.run("mkdir example; cd example; quorate init")
+    for start, until in (("quorate peer", "quorate status"), ("export", "quorate member list | grep -w worker")):
+        terminal = shlex.quote(find_block(WORKER_GUIDE, "Worker deployments", start))
+        host.run(f"cd example; systemd-run --same-dir --setenv=PATH --expand-environment=no sh -ec {terminal}")
+        host.wait_for(f"cd example; {until}", QUORATE_DATA="data")
+    host.wait_for(
+        "cd example; " + find_block(WORKER_GUIDE, "Worker deployments", "quorate submit").strip() + " | grep 59.97"
+    )
