@@ -48,12 +48,7 @@ spec:
                 secretKeyRef: {name: shop-worker, key: token}
           ports:
             - {name: http, containerPort: 8101}
-          # The port opens after the handlers have been loaded. This allows ten minutes.
-          startupProbe:
-            httpGet: {port: http, path: /livez}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 300
+          # /livez needs no voter, so an outage of the cluster does not restart the workers.
           livenessProbe:
             httpGet: {port: http, path: /livez}
             periodSeconds: 10

@@ -95,7 +95,7 @@ def wait_for_workers(shell: Workstation, count: int) -> None:
 
 
 def start_workers(shell: Workstation) -> None:
-    shell.run(find_block(WORKER_GUIDE, "Kubernetes", "quorate member"))
+    shell.run(find_block(WORKER_GUIDE, "Kubernetes", "umask"))
     members = shell.run(find_block(WORKER_GUIDE, "Kubernetes", "kubectl apply"))
     assert len(re.findall(r"^shop-\S+ +worker ", members, re.MULTILINE)) == 2, members
     assert shell.read("quorate submit shop.version --wait") == "1.0"
@@ -126,7 +126,7 @@ def roll_back(shell: Workstation) -> None:
 
 def rotate_token(shell: Workstation) -> None:
     (token,) = shell.read("quorate member join-token list")
-    shell.run(find_block(WORKER_GUIDE, "Kubernetes", "quorate member"))
+    shell.run(find_block(WORKER_GUIDE, "Kubernetes", "umask"))
     shell.run(find_block(WORKER_GUIDE, "Rotate or revoke the token"))
     wait_for_workers(shell, 2)
     shell.run(f"token_id={token['id']}\n" + find_block(WORKER_GUIDE, "Rotate or revoke the token", "quorate"))
