@@ -98,7 +98,7 @@ def start_workers(shell: Workstation) -> None:
     shell.run(find_block(WORKER_GUIDE, "Kubernetes", "umask"))
     members = shell.run(find_block(WORKER_GUIDE, "Kubernetes", "kubectl apply"))
     assert len(re.findall(r"^shop-\S+ +worker ", members, re.MULTILINE)) == 2, members
-    assert shell.read("quorate submit shop.version --wait") == "1.0"
+    assert shell.read("quorate submit shop.version --wait")["result"] == "1.0"
 
 
 def deploy_during_long_tasks(shell: Workstation) -> None:
@@ -121,7 +121,7 @@ def deploy_during_long_tasks(shell: Workstation) -> None:
 def roll_back(shell: Workstation) -> None:
     shell.run(find_block(WORKER_GUIDE, "Deploy a new image", "kubectl -n quorate rollout undo"))
     wait_for_workers(shell, 2)
-    assert shell.read("quorate submit shop.version --wait") == "1.0"
+    assert shell.read("quorate submit shop.version --wait")["result"] == "1.0"
 
 
 def rotate_token(shell: Workstation) -> None:
@@ -130,7 +130,7 @@ def rotate_token(shell: Workstation) -> None:
     shell.run(find_block(WORKER_GUIDE, "Rotate or revoke the token"))
     wait_for_workers(shell, 2)
     shell.run(f"token_id={token['id']}\n" + find_block(WORKER_GUIDE, "Rotate or revoke the token", "quorate"))
-    assert shell.read("quorate submit shop.version --wait") == "1.0"
+    assert shell.read("quorate submit shop.version --wait")["result"] == "1.0"
 
 
 def autoscale(shell: Workstation, tasks: int) -> int:
