@@ -102,7 +102,8 @@ class WorkerSocket(web.WebSocketResponse):
             return HandshakeRejection(problem.detail[:MAX_REASON_LENGTH], code=problem.kind)
         # This check is last, so that a worker learns of its removal from a restored cluster that has other peer IDs.
         if self._dialled != peer.id:
-            return HandshakeRejection(f"peer {peer.id} has answered instead")
+            # The worker logs each new reason, so this one must not depend on the peer that a load balancer chose.
+            return HandshakeRejection("another peer has answered instead")
         return None
 
 
