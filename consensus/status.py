@@ -79,6 +79,11 @@ class PeerStatus(msgspec.Struct, frozen=True):
     def ready(self) -> bool:
         return all(check.ok for check in self.checks.values())
 
+    @property
+    def permanent(self) -> list[MemberStatus]:
+        """The members that are expected to be present. A temporary peer may be joining or leaving at any time."""
+        return [member for member in self.members if not is_temporary(member.id)]
+
 
 STALE_READY_INTERVALS = 3
 """A peer fails its readiness check after this many times `max_silence_s` without contact with a leader."""

@@ -51,7 +51,10 @@ groups:
           summary: "{{ $labels.instance }} cannot reach a quorum"
           runbook: quorate docs operations/partitions
       - alert: QuoratePeerNotReady
-        expr: min by (cluster, instance, check) (quorate_check) == 0
+        # A stopping worker is not ready for as long as it finishes its tasks.
+        expr: |
+          min by (cluster, instance, check) (quorate_check) == 0
+          unless on (cluster, instance) quorate_check{check="running"} == 0
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -20,3 +20,5 @@ scrape_configs:
       # In a sharded cluster, add one entry for each shard, each with its own `cluster` label.
       - targets: ["10.0.1.10:8101", "10.0.2.10:8101", "10.0.3.10:8101"]
         labels: {cluster: shop}
+  # Only a worker reports the attempts that it runs. Scrape the `--http` port of each, with the same `cluster` label, in
+  # a job with another name, so that a worker that has left does not count as a peer that is down.

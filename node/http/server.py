@@ -271,6 +271,8 @@ class HttpServer:
         status = self._service.peer.status()
         self._service.timeline.observe(status, self._service.peer.wall_ms())
         self._service.monitor.sample_if_due(status)
+        for peer in self._service.starting_peers.keys() - {member.id for member in status.members}:
+            del self._service.starting_peers[peer]
 
     def _close_revoked(self) -> None:
         for connection in cast(list[HttpConnection], self._server.connections):

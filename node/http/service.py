@@ -161,11 +161,12 @@ class HttpService:
 
     def require_member(self, peer_id: str, field: str) -> str:
         """Return `peer_id` if it is a cluster member, or raise `ProblemError` (404)."""
-        members = sorted(member.id for member in self.peer.status().members)
-        if peer_id not in members:
-            detail = f"peer {peer_id[:64]!r} not found; the members are {', '.join(members)}"
-            raise not_found(field, detail)
-        return peer_id
+        status = self.peer.status()
+        if any(member.id == peer_id for member in status.members):
+            return peer_id
+        members = ", ".join(sorted(member.id for member in status.permanent))
+        workers = ", and the workers in `quorate member list`" if len(status.permanent) < len(status.members) else ""
+        raise not_found(field, f"peer {peer_id[:64]!r} not found; the members are {members}{workers}")
 
     @contextmanager
     def reserve_task_stream(self) -> Iterator[None]:

@@ -97,12 +97,12 @@ class MemberInfo(msgspec.Struct):
 
     Attributes:
         id: Peer ID.
-        role: `voter`, `learner` or `nonvoter`.
+        role: `voter`, `learner`, `nonvoter` or `worker`.
         voter: Whether the peer counts toward the quorum.
         connected: Whether the responding peer can reach it.
         session: Whether it holds the lease that a peer needs to run tasks.
         incarnation: Number that increases each time the peer restarts.
-        http: Address for clients. For an offline peer, this is its last known address.
+        http: Address for clients. For an offline peer, this is its last known address. A worker has none.
         slots: Number of worker slots.
         running: Number of running attempts.
         version: Software version.
@@ -343,15 +343,18 @@ class FeatureLevelInfo(msgspec.Struct):
 
 
 class ErasureInfo(msgspec.Struct):
-    """The progress of the latest erasure. Both lists are empty if there has been none.
+    """The progress of the latest erasure. All lists are empty if there has been none.
 
     Attributes:
         erased: The peers that have removed the purged values from their data directories.
-        pending: The peers that have not finished. A peer that is offline does its part when it returns.
+        pending: The peers that have not finished. A voter that is offline does its part when it returns.
+        absent: The non-voters that are offline and have not finished. The erasure is complete without them, but they
+            have the purged values until they return. An absent worker is not listed, because it discards its data.
     """
 
     erased: list[str]
     pending: list[str]
+    absent: list[str] = []
 
 
 class HealthCheckQuery(Query, kw_only=True):

@@ -1,7 +1,8 @@
 """Restart a cluster one peer at a time: drain the peer, restart it, and wait until it is ready again.
 
 At most one peer is down at any time. The next restart begins only when every peer is ready and has caught up. The first
-failure stops the procedure and leaves the affected peer drained.
+failure stops the procedure and leaves the affected peer drained. Workers and absent non-voters are left out, because
+the quorum does not depend on them.
 """
 
 import time
@@ -14,6 +15,7 @@ from quorate.client.sync import Client
 from quorate.errors import QuorateError
 
 POLL_S = 0.25
+SKIPPED = "skipped, because this non-voter is offline"
 MAX_LAG_ENTRIES = 1_000
 """The number of log entries by which a follower may lag and still count as caught up.
 
@@ -48,12 +50,12 @@ def rolling_restart(
     """Restart `peers`, or all peers if it is empty, with the leader last.
 
     Yields:
-        A peer ID and the step that the peer has reached.
+        A peer ID and the step that the peer has reached, which is `SKIPPED` for an absent non-voter.
 
     Raises:
         RollingRestartError: A peer is unknown, is the only voter, is unhealthy, or did not come back in time.
     """
-    known = {member.id: member for member in client.cluster().peers}
+    known = {member.id: member for member in client.cluster().peers if member.role != "worker"}
     if unknown := [peer for peer in peers if peer not in known]:
         raise RollingRestartError(f"unknown peer {unknown[0]!r}; the members are {', '.join(known)}")
     remaining = list(peers or known)
@@ -67,7 +69,10 @@ def rolling_restart(
         followers = [name for name in remaining if name != leader]
         peer = followers[0] if followers else remaining[0]
         remaining.remove(peer)
-        before = next(member for member in client.cluster().peers if member.id == peer)
+        before = _find_member(client, peer)
+        if _is_absent_nonvoter(before):
+            yield peer, SKIPPED
+            continue
         client.operations.drain(peer, timeouts.drain_s, reason="rolling restart")
         yield peer, "drained"
         restart(peer, before.http or "")
@@ -77,10 +82,27 @@ def rolling_restart(
         yield peer, "back"
 
 
-def _check_health(client: Client, connect: Connect) -> str:
-    """Return the reason why a restart is unsafe, or an empty string if all peers are ready and caught up."""
+def _find_member(client: Client, peer: str) -> MemberInfo:
+    for member in client.cluster().peers:
+        if member.id == peer:
+            return member
+    raise RollingRestartError(f"{peer} is no longer a member")
+
+
+def _is_absent_nonvoter(member: MemberInfo) -> bool:
+    """A learner does not count, because it is often a voter that is being repaired."""
+    return member.role == "nonvoter" and not (member.connected and member.session)
+
+
+def _check_health(client: Client, connect: Connect, restarted: str = "") -> str:
+    """Return the reason why a restart is unsafe, or an empty string if all peers are ready and caught up.
+
+    The peer that was just `restarted` must be present even if it does not vote.
+    """
     views = []
     for member in client.cluster().peers:
+        if member.role == "worker" or (_is_absent_nonvoter(member) and member.id != restarted):
+            continue
         if not (member.session and member.http):
             return f"{member.id} is offline"
         with connect(member.http) as direct:
@@ -99,10 +121,10 @@ def _check_health(client: Client, connect: Connect) -> str:
 
 def _check_restarted(client: Client, connect: Connect, peer: str, before: MemberInfo) -> str:
     """Return the reason why the peer's restart is incomplete, or an empty string."""
-    member = next(member for member in client.cluster().peers if member.id == peer)
+    member = _find_member(client, peer)
     # A peer's incarnation increases each time that it starts.
     if member.incarnation > before.incarnation:
-        return _check_health(client, connect)
+        return _check_health(client, connect, peer)
     # The other peers learn of the new incarnation only when the peer has loaded its handlers, so ask the peer itself.
     with connect(before.http or "") as direct:
         if direct.cluster().incarnation > before.incarnation:

@@ -309,3 +309,18 @@ tests:
               summary: The cluster has rejected 2 transactional submissions of web
               runbook: quorate docs operations/monitoring#submissions-are-not-delivered
       - {eval_time: 35m, alertname: QuorateSubmissionsRejected}
+
+  - name: one worker finishes its tasks for 20 minutes, and another cannot start its handlers
+    interval: 1m
+    input_series:
+      - {series: 'quorate_check{cluster="shop", instance="stopping", check="running"}', values: 1 0x20}
+      - {series: 'quorate_check{cluster="shop", instance="broken", check="running"}', values: 1x21}
+      - {series: 'quorate_check{cluster="shop", instance="broken", check="workers"}', values: 0x21}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: QuoratePeerNotReady
+        exp_alerts:
+          - exp_labels: {cluster: shop, instance: broken, check: workers, severity: ticket}
+            exp_annotations:
+              summary: broken fails readiness check workers
+              runbook: quorate docs operations/restarts

@@ -70,7 +70,7 @@ async def get_livez(service: HttpService, request: HttpRequest, query: HealthChe
 @route(api.READYZ)
 async def get_readyz(service: HttpService, request: HttpRequest, query: HealthCheckQuery) -> web.StreamResponse:
     status = service.peer.status()
-    checks = {**status.checks, **service.extra_checks(), "regions": check_regions(status.members)}
+    checks = {**status.checks, **service.extra_checks(), "regions": check_regions(status.permanent)}
     if service.shards.enabled:
         check = service.shards.ownership.check_ready()
         is_open = not service.settings.requires_auth and not service.settings.principals
@@ -131,7 +131,7 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
         peers=[_render_member(service, member) for member in status.members],
         versions={member.id: member.version for member in status.members if member.version},
         stale_s=status.stale_s if math.isfinite(status.stale_s) else None,
-        unreachable=[member.id for member in status.members if not member.connected],
+        unreachable=[member.id for member in status.permanent if not member.connected],
         quarantined=status.quarantined or None,
         state_hash=machine.state_hash.hex(),
         live_tasks=live_tasks,
@@ -139,7 +139,7 @@ async def get_cluster(service: HttpService, request: HttpRequest, query: Cluster
         ended=machine.end_seq,
         tasks=by_state,
         missing_voters=" ".join(sentence for _, sentence in check_voters(service, status)),
-        regions=summarize_regions(status.members),
+        regions=summarize_regions(status.permanent),
         shard=service.shards.local or OMITTED,
         shards=shards,
         lost_values=sum(request.caller.allows("read", namespace_of(blob)) for blob in service.peer.blobs.list_lost()),

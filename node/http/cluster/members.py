@@ -139,8 +139,25 @@ async def get_erasure(service: HttpService, _request: HttpRequest) -> ErasureInf
 
 def _describe_erasure(service: HttpService) -> ErasureInfo:
     machine = service.peer.machine
-    members = {member.id for member in service.peer.status().members} if machine.erasure_index else set()
-    return ErasureInfo(sorted(members & machine.erased_disks.keys()), sorted(members - machine.erased_disks.keys()))
+    info = ErasureInfo([], [], [])
+    members = service.peer.status().members if machine.erasure_index else ()
+    workers = []
+    for member in sorted(members, key=lambda member: member.id):
+        is_present = member.connected and member.session
+        if member.id in machine.erased_disks:
+            info.erased.append(member.id)
+        elif member.role == "worker":
+            workers += [member.id] if is_present else []
+        elif member.role == "nonvoter" and not is_present:
+            info.absent.append(member.id)
+        else:
+            info.pending.append(member.id)
+    # A new worker copies its data from the other peers, so it has nothing to erase once they have finished.
+    is_unfinished = bool(info.pending)
+    info.pending += [
+        worker for worker in workers if is_unfinished or machine.sessions[worker].opened_index < machine.erasure_index
+    ]
+    return info
 
 
 @route(api.DRAIN)
@@ -148,13 +165,16 @@ async def drain_peer(service: HttpService, request: HttpRequest, body: DrainRequ
     name = service.require_member(request.path_param, "id")
     drain = Pause("peer", name, body.reason, request.principal, round(body.grace_period * 1000))
     await service.gateway.propose(drain, request.timeout_s())
-    member = next(member for member in service.peer.status().members if member.id == name)
-    return DrainInfo(name, member.state, member.running)
+    found = [DrainInfo(name, each.state, each.running) for each in service.peer.status().members if each.id == name]
+    return found[0] if found else DrainInfo(name, "drained", 0)  # A worker may have left meanwhile.
 
 
 @route(api.RELOAD)
 async def reload_peer(service: HttpService, request: HttpRequest, body: ReloadRequest) -> ReloadInfo:
     peer = service.peer
+    if is_temporary(request.path_param):
+        service.require_member(request.path_param, "id")
+        raise ProblemError(409, "temporary_peer", "a worker has no address; replace it, or send it SIGHUP", field="id")
     # Behind a load balancer, a caller could otherwise reload the same peer every time.
     if service.require_member(request.path_param, "id") != peer.id:
         detail = f"peer {peer.id} has received the request for {request.path_param}; use that peer's own address"

@@ -77,13 +77,13 @@ def find_problems(service: HttpService, caller: Caller, namespace: str | None) -
 
 
 def _check_cluster(status: PeerStatus, machine: StateMachine) -> Iterator[Finding]:
-    if unreachable := [member.id for member in status.members if not member.connected]:
+    if unreachable := [member.id for member in status.permanent if not member.connected]:
         yield "peer_unreachable", f"Peer {status.peer} cannot reach {_join(unreachable)}."
     # A frozen peer keeps its connections, so only its expired lease reveals it. This peer has its own session check.
-    offline = [m.id for m in status.members if m.connected and not m.session and m.id != status.peer]
+    offline = [m.id for m in status.permanent if m.connected and not m.session and m.id != status.peer]
     if offline and status.checks["quorum"].ok:
         yield "peer_offline", f"These peers are connected but hold no lease, so they run no tasks: {_join(offline)}."
-    for member in status.members:
+    for member in status.permanent:
         if member.connected and (member.replication_lag or 0) >= MAX_LAG_ENTRIES:
             yield "peer_lagging", f"Peer {member.id} is {member.replication_lag:,} log entries behind the leader."
     if waiting := [s.full_name for s in machine.schedules.records.values() if machine.schedules.repeats_until_ms(s)]:

@@ -40,7 +40,7 @@ async def join_worker(service: HttpService, request: HttpRequest, body: WorkerJo
     _check_token(service, body.token)
     status = service.peer.status()
     urls = service.settings.peer_urls
-    peers = {each.id: each.http or urls.get(each.id, "") for each in status.members if not is_temporary(each.id)}
+    peers = {each.id: each.http or urls.get(each.id, "") for each in status.permanent}
     return WorkerJoinInfo(issuer.dump_worker_settings(), service.peer.settings.shard, peers, status.build)
 
 

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 from multidict import MultiDict
 
 from quorate.api import cluster, locks, namespaces, pauses, reconciliation, schedules, tasks
-from quorate.api.cluster import ClusterInfo
+from quorate.api.cluster import ClusterInfo, MemberInfo
 from quorate.api.endpoint import Endpoint
 from quorate.node.admission.errors import invalid_field
 from quorate.node.http.dashboard.api_client import ApiClient, QueryValue
@@ -59,6 +59,11 @@ class PageRequest:
     def has_quorum(self) -> bool:
         """Whether this peer knows a leader, and therefore the current state of the other peers."""
         return self.cluster.leader is not None and not self.cluster.island
+
+    @property
+    def permanent_peers(self) -> list[MemberInfo]:
+        """The members that are expected to be online, which workers are not."""
+        return [peer for peer in self.cluster.peers if peer.role != "worker"]
 
     @property
     def online_peers(self) -> set[str]:

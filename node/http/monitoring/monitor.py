@@ -1,7 +1,8 @@
 """Observes the conditions that health reports and the cluster timeline are based on.
 
 The monitor samples the values that have no events: the clock, the addresses of peers, worker restarts and rejections.
-The timeline records the elections, restarts and broken links that this peer observes.
+The timeline records the elections, restarts and broken links that this peer observes. It omits workers, whose arrivals
+and departures are routine and would displace the other events.
 
 Invariant: the timeline is local and in memory. Restarts and failures come from the log, so a restarted peer recovers
 those since its last snapshot. Elections and links are known only since this peer started.
@@ -15,6 +16,7 @@ import structlog
 
 from quorate.consensus.peer import Peer
 from quorate.consensus.protocol.events import SessionEvent
+from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.replica.reactor import IndexedEvent
 from quorate.consensus.status import PeerStatus
 from quorate.node.http.monitoring.retention import RetentionLog
@@ -65,7 +67,7 @@ class Monitor:
         if problem and not self._was_clock_wrong:
             log.warning("clock_implausible", problem=problem)
         self._was_clock_wrong = bool(problem)
-        self.peer_urls = {member.id: member.http or self.peer_urls.get(member.id, "") for member in status.members}
+        self.peer_urls = {member.id: member.http or self.peer_urls.get(member.id, "") for member in status.permanent}
 
     def recent_incidents(self) -> Incidents:
         """Count the incidents of the last `RECENT_S` seconds."""
@@ -114,7 +116,7 @@ class ClusterTimeline:
 
     def on_events(self, batch: Sequence[IndexedEvent]) -> None:
         for _, _, event in batch:
-            if type(event) is not SessionEvent:
+            if type(event) is not SessionEvent or is_temporary(event.peer):
                 continue
             kind = _SESSION_KINDS.get(event.kind)
             previous = self._incarnations.get(event.peer)
@@ -126,11 +128,11 @@ class ClusterTimeline:
 
     def observe(self, status: PeerStatus, now_ms: int) -> None:
         """Record how the leader and this peer's connections differ from the previous observation."""
-        connected = {member.id: member.connected for member in status.members}
+        connected = {member.id: member.connected for member in status.permanent}
         for peer, is_connected in connected.items():
             if self._connected.get(peer, is_connected) != is_connected and self._leader[1]:
                 self._events.append(ClusterEvent(now_ms, "connected" if is_connected else "disconnected", peer))
-        for member in status.members:
+        for member in status.permanent:
             if member.incarnation:
                 self._incarnations.setdefault(member.id, member.incarnation)
         self._connected = connected

@@ -12,10 +12,12 @@ import click
 from quorate.api.cluster import ERASURE_WAIT_S
 from quorate.api.pauses import PauseScope
 from quorate.cli.cluster.reload import reload
+from quorate.cli.cluster.selection import parse_only, report_workers
 from quorate.cli.common.connection import CliConnection, ClientCommand, ClientGroup
 from quorate.cli.common.errors import CommandError, ExitCode
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import CONSISTENCY, GRACE_PERIOD, REASON, Seconds
+from quorate.cli.common.output import warn
 from quorate.cli.common.revocations import REVOCATION_COLUMNS
 from quorate.client.protocol.filters import Consistency
 
@@ -63,16 +65,19 @@ def erase(connection: CliConnection, status: bool, wait_timeout: float) -> None:
     """Remove purged values from every peer's disk.
 
     Run this after `quorate task bulk purge`. The peers of all shards take turns to replace their logs, snapshots and
-    history files. Backups are not changed. The command exits with 7 if a peer has not finished.
+    history files. Backups are not changed. The command exits with 7 if a peer has not finished, unless that
+    is an offline non-voter.
     """
     operations = connection.client().operations
     info = operations.erasure() if status else operations.erase(wait_timeout)
     if connection.output.is_json:
         connection.output.document(info)
-    elif info.erased or info.pending:
+    elif info.erased or info.pending or info.absent:
         connection.output.record({"erased": ", ".join(info.erased), "pending": ", ".join(info.pending)})
     else:
         click.echo("No erasure has been requested.")
+    if info.absent:
+        warn(f"These non-voters are offline, and have the purged values until they return: {', '.join(info.absent)}.")
     if info.pending:
         hint = (
             "The erasure continues, also on a peer that is offline now. A peer that keeps `damaged-*` files finishes "
@@ -135,7 +140,7 @@ def restart(
     For each peer, this drains the peer, runs COMMAND on the local host, and waits until all peers are healthy and
     caught up. COMMAND must restart the peer. It can contain the placeholders {peer} and {host}, and it does not
     inherit QUORATE_TOKEN. The restart stops at the first error. In a sharded cluster, the shards are restarted one
-    after another, unless --shard selects one.
+    after another, unless --shard selects one. Workers and offline non-voters are left out.
     """
     from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
     from quorate.node.system.host import environment_without_tokens
@@ -152,8 +157,11 @@ def restart(
     connect = partial(connection.client, shard="")
     timeouts = RestartTimeouts(grace_period, ready_timeout)
     try:
-        for shard, peers in _plan(connection, [name for name in only.split(",") if name]).items():
-            for peer, step in rolling_restart(connection.client(shard=shard), connect, peers, restart_peer, timeouts):
+        for shard, peers in _plan(connection, parse_only(only)).items():
+            client = connection.client(shard=shard)
+            if not only:
+                report_workers(client.cluster().peers)
+            for peer, step in rolling_restart(client, connect, peers, restart_peer, timeouts):
                 click.echo(f"{peer}  {step}")
     except RollingRestartError as error:
         hint = "To continue, repeat this command with --only and the remaining peers."

@@ -131,7 +131,10 @@ def set_role(connection: CliConnection, peer: str, role: MemberRole) -> None:
     """
     client = connection.client()
     status = client.cluster(all_shards=True)
-    known = [name for shard in status.shards for name in shard.peers] or [info.id for info in status.peers]
+    permanent = [info.id for info in status.peers if info.role != "worker"]
+    known = [name for shard in status.shards for name in shard.peers] or permanent
+    if any(info.id == peer and info.role == "worker" for info in status.peers):
+        raise CommandError(f"{peer!r} is a worker, whose role cannot change", "Join a peer with `quorate peer --join`.")
     if peer not in known:  # `add_member` would add a mistyped ID as a new peer.
         hint = f"The members are {', '.join(known)}. To add a peer, run `quorate member add {peer}`."
         raise CommandError(f"{peer!r} is not a member of this cluster", hint, ExitCode.NOT_FOUND)

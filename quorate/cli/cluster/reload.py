@@ -6,12 +6,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from quorate.api.cluster import RELOAD_LIMIT_S, RELOAD_S, ReloadInfo
+from quorate.api.cluster import RELOAD_LIMIT_S, RELOAD_S, MemberInfo, ReloadInfo
+from quorate.cli.cluster.selection import parse_only, report_workers
 from quorate.cli.common.connection import CliConnection, ClientCommand
 from quorate.cli.common.errors import CommandError, ExitCode, describe_error
 from quorate.cli.common.help import examples
 from quorate.cli.common.options import Seconds
-from quorate.errors import ConflictError, QuorateError
+from quorate.cli.common.output import warn
+from quorate.errors import ConflictError, ConnectError, OutcomeUnknownError, QuorateError
 
 if TYPE_CHECKING:
     from quorate.client.sync import Client
@@ -38,7 +40,8 @@ def reload(connection: CliConnection, only: str, ready_timeout: float, pid: int 
 
     Install the code on every host first. The peers then import it one at a time, while they keep running tasks. New
     attempts use the new code, and running attempts finish on the old code. If the new code fails to start on a peer,
-    that peer keeps the old code, and the command stops. The cluster file is not read again.
+    that peer keeps the old code, and the command stops. The cluster file is not read again. Workers and offline
+    non-voters are left out.
     """
     if pid is not None:
         if only or ready_timeout != RELOAD_S:
@@ -46,7 +49,7 @@ def reload(connection: CliConnection, only: str, ready_timeout: float, pid: int 
         _reload_process(pid)
         connection.output.record({"pid": pid, "reloaded": True})
         return
-    clients = _connect_to_peers(connection, [name for name in only.split(",") if name])
+    clients = _connect_to_peers(connection, parse_only(only))
     reloaded: list[ReloadInfo] = []
     for peer, client in clients.items():
         try:
@@ -64,13 +67,33 @@ def _connect_to_peers(connection: CliConnection, only: list[str]) -> dict[str, C
     client = connection.client()
     shards = [connection.shard] if connection.shard else [shard.name for shard in client.operations.shards().shards]
     views = [connection.client(shard=shard).cluster() for shard in shards] or [client.cluster()]
-    addresses = {member.id: member.http for view in views for member in view.peers}
-    if unknown := [peer for peer in only if peer not in addresses]:
-        raise CommandError(f"Unknown peer {unknown[0]!r}.", f"The members are {', '.join(addresses)}.")
-    if len(addresses) == 1 and not shards:  # A lone peer has no address to announce.
-        return dict.fromkeys(addresses, client)
-    # A member without an HTTP address can be reached only if the configured endpoint is its socket.
-    return {peer: connection.client(addresses[peer] or "", shard="") for peer in only or addresses}
+    members = {member.id: member for view in views for member in view.peers if member.role != "worker"}
+    if unknown := [peer for peer in only if peer not in members]:
+        raise CommandError(f"Unknown peer {unknown[0]!r}.", f"The members are {', '.join(members)}.")
+    if not only:
+        report_workers(member for view in views for member in view.peers)
+    if len(members) == 1 and not shards:  # A lone peer has no address to announce.
+        return dict.fromkeys(members, client)
+    clients = {}
+    for peer in only or members:
+        if members[peer].role == "nonvoter" and _is_absent(connection, members[peer]):
+            warn(f"Skipping {peer}, because this non-voter is offline. It loads the installed code when it starts.")
+        else:
+            # A member without an HTTP address can be reached only if the configured endpoint is its socket.
+            clients[peer] = connection.client(members[peer].http or "", shard="")
+    return clients
+
+
+def _is_absent(connection: CliConnection, member: MemberInfo) -> bool:
+    if not (member.connected and member.http):
+        return True
+    # A host that has vanished keeps its connections for a while. Its session is no proof either, because a peer whose
+    # code fails to import has none, and needs the reload most.
+    try:
+        connection.client(member.http, shard="").cluster()
+    except (ConnectError, OutcomeUnknownError):
+        return True
+    return False
 
 
 def _describe_failure(error: QuorateError, peers: list[str], position: int) -> CommandError:

@@ -120,7 +120,7 @@ def render(sample: ClusterSample, height: int | None, last_error: str = "") -> R
 
     `last_error` is set if the latest refresh failed and the sample is stale.
     """
-    peers = sample.cluster.peers
+    peers = sorted(sample.cluster.peers, key=lambda peer: peer.role == "worker")
     max_rows = len(sample.running) if height is None else max(0, height - HEADER_LINES - len(peers))
     hidden = len(sample.running) - max_rows
     parts: list[RenderableType] = [_status_line(sample.cluster, last_error), _task_summary(sample), ""]
@@ -162,7 +162,7 @@ def _task_summary(sample: ClusterSample) -> Text:
 
 
 def _peer_row(peer: MemberInfo) -> Sequence[str | Text]:
-    state = peer.state if peer.connected else Text("unreachable", style=ALERT_STYLE)
+    state = peer.state if peer.connected or peer.role == "worker" else Text("unreachable", style=ALERT_STYLE)
     lag = "" if peer.lag is None else f"{peer.lag:,}"
     running = f"{peer.running} of {peer.slots}"
     return peer.id, state, format_value(peer.region), running, lag, format_value(peer.version)

@@ -191,7 +191,8 @@ class AsyncOperations(AsyncResource):
             wait: Seconds to wait for the peers that are connected. Defaults to 600.
 
         Returns:
-            The peers that have finished, and those that have not. The erasure is complete if `pending` is empty.
+            The peers that have finished, and those that have not. The erasure is complete if `pending` is empty,
+            although the offline non-voters in `absent` have the values until they return.
         """
         deadline = self._backend.deadline_after(to_seconds(wait))
         shards = await self._list_shards()
@@ -207,7 +208,8 @@ class AsyncOperations(AsyncResource):
         parts = [await self._transport.call(cluster_api.ERASURE, shard=shard) for shard in await self._list_shards()]
         erased = [peer for part in parts for peer in part.erased]
         pending = [peer for part in parts for peer in part.pending]
-        return ErasureInfo(erased, pending)
+        absent = [peer for part in parts for peer in part.absent]
+        return ErasureInfo(erased, pending, absent)
 
     async def _is_erasing(self, shard: str) -> bool:
         """Return whether a connected peer of the shard has yet to complete the erasure."""
@@ -247,8 +249,8 @@ class AsyncOperations(AsyncResource):
                 raise OutcomeUnknownError(f"peer {peer} is still draining, with {drain.running} running tasks")
             await self._backend.sleep(DRAIN_POLL_INTERVAL_S)
             status = await self._transport.call(cluster_api.STATUS, query={"local": "true"}, shard=shard)
-            member = next(member for member in status.peers if member.id == peer)
-            drain = DrainInfo(peer, member.state, member.running)
+            found = [DrainInfo(peer, member.state, member.running) for member in status.peers if member.id == peer]
+            drain = found[0] if found else DrainInfo(peer, "drained", 0)  # A worker may have left meanwhile.
         return drain
 
     async def reload(self, peer: str, timeout: Duration = RELOAD_S) -> ReloadInfo:

@@ -8,7 +8,7 @@ import pytest
 
 from quorate import Client
 from quorate.api.cluster import ClusterInfo
-from quorate.client.rolling_restart import RestartTimeouts, RollingRestartError, rolling_restart
+from quorate.client.rolling_restart import SKIPPED, RestartTimeouts, RollingRestartError, rolling_restart
 from tests.quorate.responses import cluster_info, member_info
 
 SHORT = RestartTimeouts(drain_s=1.0, ready_s=0.3)
@@ -121,3 +121,25 @@ def test_only_voter_is_not_drained() -> None:
     assert (raised.value.drained, site.done) == ("", [])
     site.roll("a")
     assert site.done == ["drain a", "restart a", "resume a"]
+
+
+@pytest.mark.parametrize("absence", [{"session": False}, {"connected": False}])
+def test_workers_and_absent_nonvoters_are_left_out(absence: dict[str, bool]) -> None:
+    site = FakeRestartCluster()
+    site.members["d"] = {"role": "nonvoter", "http": None, **absence}
+    site.members["pod.k3x9a0bc"] = {"role": "worker", "http": None}
+    assert ("d", SKIPPED) in site.roll()
+    assert site.done == [f"{action} {peer}" for peer in "acb" for action in ("drain", "restart", "resume")]
+
+
+def test_nonvoter_that_does_not_return_from_its_restart_stops_the_procedure() -> None:
+    class FailingCluster(FakeRestartCluster):
+        def restart(self, peer: str, http: str) -> None:
+            super().restart(peer, http)
+            self.members[peer]["connected"] = self.members[peer]["session"] = False
+
+    site = FailingCluster()
+    site.members["a"]["role"] = "nonvoter"
+    with pytest.raises(RollingRestartError, match="a is offline"):
+        site.roll()
+    assert site.done == ["drain a", "restart a"]

@@ -20,11 +20,12 @@ MAX_FAILURES: Final = 10
 async def show_cluster(request: PageRequest) -> View:
     activity = await request.api.get(cluster.ACTIVITY)
     failures = await request.api.get(overview.PEER_FAILURES)
-    peers = sorted(request.cluster.peers, key=lambda peer: (not peer.region, peer.region or "", peer.id))
+    peers = sorted(request.permanent_peers, key=lambda peer: (not peer.region, peer.region or "", peer.id))
     return View(
         "cluster.html",
         {
             "regions": [(region, list(members)) for region, members in groupby(peers, lambda peer: peer.region)],
+            "workers": [peer for peer in request.cluster.peers if peer.role == "worker"],
             "links": describe_links(peers, activity),
             "events": activity.events[:MAX_EVENTS],
             "failures": failures.failures[:MAX_FAILURES],
