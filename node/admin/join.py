@@ -23,6 +23,7 @@ from urllib3.exceptions import InsecureRequestWarning
 
 from quorate.api.credentials import AUTHORITIES, JOIN, JOIN_WORKER, JoinRequest, WorkerJoinInfo, WorkerJoinRequest
 from quorate.api.endpoint import Endpoint
+from quorate.api.shards import SHARD_HEADER
 from quorate.connections.tls_errors import UntrustedCertificateError, explain_validity_error
 from quorate.connections.unix import find_socket_path, format_endpoint
 from quorate.errors import QuorateError
@@ -52,6 +53,10 @@ class JoinError(Exception):
         super().__init__(reason)
         self.hint = hint
         self.is_unreachable = is_unreachable
+
+
+class _ShardRejectionError(JoinError):
+    """A peer of a sharded cluster has rejected the request. The token may belong to another shard."""
 
 
 @dataclass(frozen=True)
@@ -156,9 +161,11 @@ def request_admission(endpoints: Sequence[str], token: str, directory: Path) -> 
                 rejection = rejection or JoinError(f"{endpoint} is not a Quorate peer", "Check the address.")
             else:
                 return Admission(info, urls, token, None if tls is None else directory / CERTIFICATES.ca, tls)
+    reason = "; ".join(f"{endpoint}: {error}" for endpoint, error in failures.items())
+    if failures and isinstance(rejection, _ShardRejectionError):  # The token's own shard may be down.
+        raise NotAdmittedError(f"{reason}; {rejection}", has_answer=True)
     if rejection is not None:
         raise rejection
-    reason = "; ".join(f"{endpoint}: {error}" for endpoint, error in failures.items())
     raise NotAdmittedError(reason, has_answer=any(error.has_answer for error in failures.values()))
 
 
@@ -281,7 +288,8 @@ def _call_peer(
         reason = msgspec.json.decode(response.body, type=dict[str, Any]).get("detail") or reason
     if response.status in (429, 503, 504):
         raise NotAdmittedError(reason, has_answer=True)
-    raise JoinError(f"{endpoint} rejected the join request: {reason}")
+    error_type = _ShardRejectionError if SHARD_HEADER in response.headers else JoinError
+    raise error_type(f"{endpoint} rejected the join request: {reason}")
 
 
 def _parse_endpoint(endpoint: str) -> Address | Path:

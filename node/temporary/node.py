@@ -75,8 +75,10 @@ class TemporaryNode(BaseNode):
     def _open_transport(self) -> Dialer:
         identify = partial(identify_certificate, cluster=self.config.cluster)
         admission = self._admission
+        shard = admission.info.shard
         return Dialer(
-            DialerSettings(admission.token, admission.tls, identify, self._list_endpoints, self._on_refused), self
+            DialerSettings(admission.token, shard, admission.tls, identify, self._list_endpoints, self._on_refused),
+            self,
         )
 
     def _open_task_logs(self, store: TaskLogStore) -> LogCopier:

@@ -16,6 +16,7 @@ import aiohttp
 import structlog
 
 from quorate.api.credentials import JOIN_TOKEN_HEADER, WORKER_LINK
+from quorate.api.shards import SHARD_HEADER
 from quorate.connections import unix
 from quorate.consensus.protocol.ports import PeerId
 from quorate.consensus.protocol.revocations import Certificate
@@ -36,6 +37,8 @@ log = structlog.get_logger(__name__)
 @dataclass(frozen=True)
 class DialerSettings:
     token: str = field(repr=False)
+    shard: str
+    """The shard that has issued the token, or "" without shards."""
     tls: ssl.SSLContext | None
     identify: Callable[[Mapping[str, object]], Certificate | None]
     """Parses the certificate of a server."""
@@ -114,7 +117,10 @@ class Dialer:
             self._settings.on_rejected(error.rejection.code, error.rejection.reason)
             return error.rejection.reason
         except aiohttp.WSServerHandshakeError as error:
-            if error.status == 403:
+            # The endpoints may include peers of other shards, which do not know the token.
+            shard = (error.headers or {}).get(SHARD_HEADER, "")
+            is_other_shard = shard and self._settings.shard and shard != self._settings.shard
+            if error.status == 403 and not is_other_shard:
                 self._settings.on_rejected(INVALID_TOKEN, f"{endpoint} no longer accepts the join token")
             return f"HTTP status {error.status}"
         except (OSError, aiohttp.ClientError, WireError) as error:  # Includes TimeoutError.
