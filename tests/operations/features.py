@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
 
+import httpx
 import pytest
 
 import quorate
@@ -163,7 +164,7 @@ def placement(site: Installation, name: str) -> Stages:
     yield
     assert read_info(site, unplaced).state == "ready"
     site.client.cancel(unplaced)
-    peers = site.members or ["a"]
+    peers = site.list_executors()
     placed = [site.client.submit(tasks.book.options(where={"peer": peer}), name, peer).id for peer in peers]
     for task in placed:
         read_result(site, task)
@@ -372,7 +373,11 @@ def access_control_and_metrics(site: Installation, name: str) -> Stages:
     read_result(site, task)
     assert site.client.run(tasks.look_up, task) == tasks.book.name
     with site.open_http() as http:
-        assert f'handler="{tasks.book.name}"' in http.get("/metrics").text
+        metrics = http.get("/metrics")
+        if site.has_worker:  # Only the peer that runs an attempt measures it.
+            assert 'quorate_tasks_finished_total{state="succeeded"}' in metrics.text
+            metrics = httpx.get(f"http://{site.worker_http}/metrics", timeout=TIMEOUT_S)
+        assert f'handler="{tasks.book.name}"' in metrics.text
         if site.members:
             assert http.get("/v1/snapshot").status_code == 403
             assert http.get("/v1/tasks", headers={"Authorization": "Bearer wrong"}).status_code == 401

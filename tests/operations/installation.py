@@ -17,6 +17,7 @@ import httpx
 
 import quorate
 from quorate.connections.unix import connect, find_socket_path, locate_peer
+from quorate.netsim.live.network.ports import free_ports
 from quorate.node.config import load
 from tests.live.processes import ROOT
 from tests.operations.shop import tasks
@@ -27,6 +28,7 @@ from tests.upgrades.wheels import Release
 TIMEOUT_S = 120.0
 POLL_S = 0.1
 LONE_UNIT = "quorate"
+WORKER_UNIT = "worker"
 MODULES = ("shop.tasks", "shop.worker", "quorate.contrib.django")
 SHUTDOWN_S = 1
 """A task is always running, so each graceful stop takes this long."""
@@ -54,24 +56,33 @@ class Installation(SupervisedCluster):
         highest_fence: The highest fencing token that was issued before the current procedure ended.
         release: The installed release, or None for the checkout.
         releases: The releases that have been built, by version.
+        has_worker: Whether `quorate worker` runs the application, which the other peers then lack.
+        worker_http: The address of the worker's metrics.
+        worker_token: The worker's join token, as the command has printed it.
+        worker_release: The release that the worker runs.
     """
 
     client: quorate.Client
 
-    def __init__(self, directory: Path, *more_modules: str) -> None:
+    def __init__(self, directory: Path, *more_modules: str, has_worker: bool = False) -> None:
         super().__init__(directory)
         self.members: list[str] = []
         self.highest_fence = 0
         self.release: Release | None = None
         self.releases: dict[str, Release] = {}
+        self.has_worker = has_worker
+        self.worker_http = f"127.0.0.1:{free_ports(1)[0]}"
+        self.worker_token: dict[str, str] | None = None
+        self.worker_release: Release | None = None
         self.data = directory / "data" / "a"
         self._connections = ExitStack()
         self._web_lock = threading.Lock()
         shutil.copytree(Path(tasks.__file__).parent, directory / "shop")
         (directory / tasks.FLAGS).mkdir()
         (directory / tasks.LEDGER).touch()
-        options = f"--module {' --module '.join((*MODULES, *more_modules))} --set timeouts.shutdown_s={SHUTDOWN_S}"
-        (directory / f"{LONE_UNIT}.arguments").write_text(options)
+        modules = () if has_worker else (*MODULES, *more_modules)
+        options = [*(f"--module {module}" for module in modules), f"--set timeouts.shutdown_s={SHUTDOWN_S}"]
+        (directory / f"{LONE_UNIT}.arguments").write_text(" ".join(options))
         self._write_cluster_file()
 
     def _write_cluster_file(self) -> None:
@@ -80,7 +91,9 @@ class Installation(SupervisedCluster):
         for number, peer in enumerate(self.ids, start=1):
             text = text.replace(f"10.0.{number}.10:7101", f"127.0.0.1:{self.raft_port[peer]}")
             text = text.replace(f"10.0.{number}.10:8101", f"127.0.0.1:{self.http_port[peer]}")
-        text = text.replace("/var/lib/quorate", "data").replace("shop.tasks", ", ".join(MODULES))
+        text = text.replace("/var/lib/quorate", "data").replace(
+            "shop.tasks", "" if self.has_worker else ", ".join(MODULES)
+        )
         self.file.write_text(text + SETTINGS)
 
     def environment(self, more: Mapping[str, str]) -> dict[str, str]:
@@ -130,7 +143,7 @@ class Installation(SupervisedCluster):
         self.systemctl("stop", *self.units)
 
     def wait_until_healthy(self) -> None:
-        """Wait until every peer is ready, and sees exactly the members as voters that are serving."""
+        """Wait until every peer is ready, and sees exactly the members and the worker, all of them serving."""
         for unit in self.units:
             with self.open_http(unit) as http:
                 eventually(partial(self._is_healthy, http), TIMEOUT_S, f"{unit} is healthy", every_s=POLL_S)
@@ -145,7 +158,9 @@ class Installation(SupervisedCluster):
             peers = http.get("/v1/cluster").json()["peers"]
         except (OSError, httpx.TransportError) as error:
             raise AssertionError(repr(error)) from error
-        states = {peer["id"]: (peer["role"], peer["state"]) for peer in peers}
+        workers = [(peer["connected"], peer["state"]) for peer in peers if peer["role"] == "worker"]
+        assert workers == [(True, "serving")] * bool(self.worker_token), peers
+        states = {peer["id"]: (peer["role"], peer["state"]) for peer in peers if peer["role"] != "worker"}
         assert states == dict.fromkeys(self.members or ["a"], ("voter", "serving")), states
         return True
 
@@ -154,6 +169,45 @@ class Installation(SupervisedCluster):
         for path in self.directory.glob("*.failed"):
             log = path.with_suffix(".log").read_text("utf-8")
             raise RuntimeError(f"{path.stem} exited with code {path.read_text()}; its log:\n{log[-3000:]}")
+
+    def list_executors(self) -> list[str]:
+        """Return the IDs of the peers that have the application."""
+        return [peer.id for peer in self.client.cluster().peers if (peer.role == "worker") == self.has_worker]
+
+    def replace_worker(self) -> None:
+        """Start the worker anew, if there is one, with the current addresses, release and token."""
+        if self.worker_token is None:
+            return
+        self.systemctl("stop", WORKER_UNIT)
+        connection = f"--endpoints {','.join(map(self.url, self.units))} --token {self.worker_token['token']}"
+        options = f"{connection} --dir data/scratch --http {self.worker_http}"
+        (self.directory / f"{WORKER_UNIT}.arguments").write_text(f"{' '.join(MODULES)} {options}")
+        self.systemctl("start", WORKER_UNIT)
+        self.worker_release = self.release
+        self.wait_until_healthy()
+
+    def rotate_worker_token(self) -> None:
+        """Replace the worker, if there should be one, by one with a new token. Then revoke the previous token."""
+        if not self.has_worker:
+            return
+        previous = self.worker_token
+        self.worker_token = json.loads(self._administer("member", "join-token", "create", "--worker", "-o", "json"))
+        self.replace_worker()
+        if previous is not None:
+            self._administer("member", "join-token", "revoke", previous["id"])
+
+    def _administer(self, *arguments: str) -> str:
+        command = ["quorate", "--timeout", str(TIMEOUT_S), *arguments]
+        environment = self.environment({})
+        return subprocess.check_output(command, cwd=self.directory, env=environment, text=True, timeout=2 * TIMEOUT_S)
+
+    def wait_for_worker_failure(self) -> str:
+        """Wait until the worker has exited with an error, and return the end of its log."""
+        failed = self.directory / f"{WORKER_UNIT}.failed"
+        eventually(lambda: failed.exists() and failed.read_text(), TIMEOUT_S, "the worker exits", every_s=POLL_S)
+        assert failed.read_text() != "0\n"
+        failed.unlink()
+        return failed.with_suffix(".log").read_text("utf-8")[-1000:]
 
     # --- The application ---
 
@@ -240,6 +294,7 @@ class Installation(SupervisedCluster):
         """Run the lone peer and the application until the block ends."""
         try:
             self.start_peers()
+            self.rotate_worker_token()
             self.start_application()
             yield self
         finally:

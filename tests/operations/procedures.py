@@ -106,7 +106,11 @@ def upgrade_lone_peer(site: Installation) -> None:
     release = build_release(site, is_minor=False)
     site.stop_peers()
     site.install(release)
-    site.start_peers()
+    site.systemctl("start", LONE_UNIT)
+    if site.has_worker and site.worker_release is not release:
+        assert "Install the version of Quorate that the voters run." in site.wait_for_worker_failure()
+        site.replace_worker()
+    site.wait_until_healthy()
     wait_for_level(site, changes.NEXT_LEVEL)
 
 
@@ -126,6 +130,7 @@ def grow_to_three_peers(site: Installation) -> None:
     site.members = list("abc")
     (site.directory / "peers.env").write_text("export QUORATE_TOKEN=$(cat web.token)")
     run_runbook("growing", site)
+    site.rotate_worker_token()
     site.start_application()
     assert site.client.cluster().missing_voters == ""
     assert not (site.directory / f"{LONE_UNIT}.pid").exists()
@@ -146,7 +151,7 @@ def restore_cluster(site: Installation) -> None:
 @follows("recovery")
 def recover_from_one_peer(site: Installation) -> None:
     # A task that has run on the survivor shows that it has stored all earlier writes.
-    read_result(site, site.client.submit(tasks.book.options(where={"peer": "a"}), "survivor", "run").id)
+    read_result(site, site.client.options(where={"peer": "a"}).submit("builtin.noop").id)
     site.systemctl("crash", "b", "c")
     run_runbook("recovery", site)
 
@@ -192,6 +197,7 @@ def roll_back_cluster(site: Installation) -> None:
 def upgrade_cluster(site: Installation) -> None:
     with assert_no_downtime(site):
         install_on_all_peers(site)
+        site.replace_worker()
         run_runbook("upgrades", site, "6. Raise the feature level")
     wait_for_level(site, changes.NEXT_LEVEL + 1)
 
@@ -206,7 +212,11 @@ def install_on_all_peers(site: Installation) -> None:
     run_runbook("upgrades", site, "4. Upgrade one peer", edits=SHORT_DRAIN)
     site.install(release)
     run_runbook("upgrades", site, "4. Upgrade one peer", edits={**SHORT_DRAIN, "--only c": "--only a,b", "^c ": "b "})
-    wait_for(lambda: {peer.version for peer in site.client.cluster().peers} == {release.version}, "all are upgraded")
+
+    def list_versions() -> set[str | None]:
+        return {peer.version for peer in site.client.cluster().peers if peer.voter}
+
+    wait_for(lambda: list_versions() == {release.version}, "all are upgraded")
 
 
 @follows("deployment", "joining", "revocation")
@@ -217,7 +227,8 @@ def renew_and_revoke_credentials(site: Installation) -> None:
         run_runbook("deployment", site, "Renew the certificates")  # The peers read the workstation's files.
         wait_for(lambda: all(map(site.presents_current_certificate, site.members)), "the peers reload them")
         run_commands(site, "quorate tokens create cluster.yaml ci")
-        run_runbook("joining", site, edits={r"(?<! -)\bd\b": "g", "http://": "https://"})
+        other_token = {r"-f4\)": f"-f4 | grep -vx {site.worker_token['id']})"} if site.worker_token else {}
+        run_runbook("joining", site, edits={r"(?<! -)\bd\b": "g", "http://": "https://", **other_token})
         run_runbook("revocation", site, edits={r"\bc\b": "g"})
         site.systemctl("stop", "g")
     assert [(site.directory / f"{peer}.pid").read_text() for peer in site.members] == processes
@@ -229,4 +240,6 @@ def replace_all_hosts(site: Installation) -> None:
         run_runbook("replacement", site, edits=SHORT_DRAIN)
     site.members = list("def")
     site.file = site.directory / "current.yaml"
+    site.wait_until_healthy()  # The worker has followed the voters, although none of its endpoints is left.
+    site.replace_worker()
     site.start_application()

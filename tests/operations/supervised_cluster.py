@@ -1,6 +1,7 @@
 """A local cluster with stand-ins for `ssh`, `sudo` and `systemctl`, so that runbooks work unchanged.
 
-As under systemd, a peer that exits is restarted unless it was stopped explicitly.
+As under systemd, a peer that exits is restarted unless it was stopped explicitly. A worker is not restarted, so that
+a test notices when one exits.
 """
 
 import os
@@ -28,10 +29,22 @@ while [ ! -e "$1.stopped" ]; do
     rm -f "$1.pid"
 done
 """
+_SUPERVISE_WORKER = """#!/bin/sh
+[ ! -e peers.env ] || . ./peers.env
+unset QUORATE_CLUSTER QUORATE_DATA
+quorate worker $(cat "$1.arguments") >>"$1.log" 2>&1 &
+echo $! >"$1.pid"
+[ ! -e "$1.stopped" ] || kill -9 $!
+wait $!
+code=$?
+[ -e "$1.stopped" -a $code = 0 ] || echo $code >"$1.failed"
+rm -f "$1.pid"
+"""
 _SYSTEMCTL = """#!/bin/sh
 for unit; do :; done  # The unit is the last argument.
 peer="${unit#quorate@}"
 cd "$QUORATE_MACHINES" || exit 1
+[ "$peer" = worker ] && supervisor=supervise-worker || supervisor=supervise
 stop() {
     pid=$(cat "$peer.pid" 2>/dev/null) || return 0
     kill "-$1" "$pid"
@@ -42,11 +55,12 @@ case "$1" in
     kill) stop KILL ;;
     stop) touch "$peer.stopped"; stop TERM ;;
     crash) touch "$peer.stopped"; stop KILL ;;
-    start) rm -f "$peer.stopped"; setsid supervise "$peer" >/dev/null 2>&1 </dev/null & ;;
+    start) rm -f "$peer.stopped"; setsid $supervisor "$peer" >/dev/null 2>&1 </dev/null & ;;
 esac
 """
 _SHIMS = {
     "supervise": _SUPERVISE,
+    "supervise-worker": _SUPERVISE_WORKER,
     "systemctl": _SYSTEMCTL,
     "ssh": '#!/bin/sh\nshift\nexec "$@"\n',
     "sudo": '#!/bin/sh\nexec "$@"\n',

@@ -120,6 +120,27 @@ def test_every_stable_feature_works_after_every_procedure(site: Installation) ->
         old.finished.advance()
 
 
+@pytest.mark.slow
+@pytest.mark.real_peers
+@pytest.mark.timeout(2400)
+def test_every_stable_feature_works_on_a_worker_after_every_procedure(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """The voters lack the application. The worker must survive each procedure, unless the page says to replace it.
+
+    The test above covers the voters, so this one saves time with one batch for each procedure, and no further restart.
+    """
+    with Installation(tmp_path_factory.mktemp("site"), has_worker=True).serving() as site:
+        old = leave_old_work(site, complete_batch(site))
+        for procedure in LIFE_CYCLE:
+            batch = start_batch(site)
+            site.note_highest_fence()
+            procedure(site)
+            site.wait_until_healthy()
+            batch.advance()
+        read_result(site, old.timer)
+        for last in (old.waiting, old.finished, batch):
+            last.advance()
+
+
 @pytest.mark.real_peers
 @pytest.mark.timeout(600)
 def test_every_stable_feature_works_after_a_restored_peer_has_grown_to_three(site: Installation) -> None:

@@ -95,7 +95,7 @@ def ship(subject: str) -> str:
     return record(subject, "ship")
 
 
-@quorate.task("shop.export")
+@quorate.task("shop.export", timeout=timedelta(hours=1))  # On a worker, one attempt can outlast a whole procedure.
 def export(subject: str) -> int:
     """Hold a lock and run until the flag of the subject is set. Return the lock's fencing token."""
     context = quorate.current()
