@@ -67,7 +67,7 @@ DIGESTS: dict[int, dict[str, str]] = {
         "outbox and island files": "cf60af0c629826bc",
         "history rows": "e9ab71be179cb10d",
         "large values": "32eedf7268e78ed9",
-        "peer frames": "fbaef027e7f79a7f",
+        "peer frames": "53c3afcdb023df9c",
         "names in requests": "cd41637a6b832344",
         "names of records": "e2b60f5bd99359ae",
         "stored hashes": "52fb2e0742995fe8",
