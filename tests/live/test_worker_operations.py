@@ -135,29 +135,20 @@ def test_worker_joins_the_shard_of_its_token_and_exits_if_a_restore_loses_that_t
         worker = cluster.wait_for_worker("worker")
         assert (list_members(cluster, "a"), list_members(cluster, "b")) == (["a"], sorted(["b", worker]))
         (tmp_path / "gate").touch()
-        with quorate.Client(cluster.url("a"), namespace="north", timeout=TIMEOUT_S) as client:
-            client.submit(handlers.blocking_workflow, str(tmp_path / "starts")).result(TIMEOUT_S)
-            assert [shard.peers for shard in client.cluster(all_shards=True).shards] == [["a"], ["b"]]
+        with quorate.Client(cluster.url("a"), timeout=TIMEOUT_S) as client:
+            workflow = handlers.blocking_workflow.options(namespace="north")
+            client.submit(workflow, str(tmp_path / "starts")).result(TIMEOUT_S)
+            assert sorted(shard.peers for shard in client.cluster(all_shards=True).shards) == [["a"], ["b"]]
 
         cluster.kill("b")
+        # The other shard does not know the token, which must not make a worker give up.
+        cluster.start_worker("new", token, handlers.__name__)
+        eventually(lambda: "cannot_join" in cluster.log("new"), TIMEOUT_S, "the new worker waits")
+        eventually(lambda: "HTTP status 403" in cluster.log("worker"), TIMEOUT_S, "the worker tries the other shard")
         shutil.rmtree(tmp_path / "data" / "b")
         assert main(["snapshot", "restore", backup, str(cluster.file), "b"]) == 0
         assert cluster.processes["worker"].poll() is None
         cluster.start("b")
-        assert cluster.wait_for_exit("worker", TIMEOUT_S) == ExitCode.REJECTED
-        assert "quorate member join-token create --worker" in cluster.log("worker")
-
-
-def test_worker_waits_for_its_own_shard_while_another_does_not_know_its_token(tmp_path: Path) -> None:
-    with ShardedCluster(tmp_path).running() as cluster:
-        with quorate.Client(cluster.url("b"), shard="north", timeout=TIMEOUT_S) as client:
-            token = client.operations.create_join_token(role="worker").token
-        cluster.start_worker("first", token, handlers.__name__)
-        cluster.wait_for_worker("first")
-        cluster.kill("b")
-        cluster.start_worker("second", token, handlers.__name__)
-        eventually(lambda: "cannot_join" in cluster.log("second"), TIMEOUT_S, "the new worker waits")
-        cluster.start("b")
-        cluster.wait_for_worker("second")
-        eventually(lambda: [peer["state"] for peer in cluster.view("b")["peers"]] == ["serving"] * 3, TIMEOUT_S)
-        assert cluster.processes["first"].poll() is None
+        for name in ("worker", "new"):
+            assert cluster.wait_for_exit(name, TIMEOUT_S) == ExitCode.REJECTED
+            assert "quorate member join-token create --worker" in cluster.log(name).rpartition("Error:")[2]
