@@ -146,12 +146,13 @@ class TemporaryPeers:
             else:
                 reply(outcome, index)
 
-        if reason := self._check_build(hello):
+        if hello.bootstrap_id and not is_member():
+            # This comes first, because the sender may report a feature level that a restore or a rollback has undone.
+            replica.read(deadline, on_read)
+        elif reason := self._check_build(hello):
             reply(Refused("incompatible", reason), 0)
         elif is_member():
             reply(Done(), 0)
-        elif hello.bootstrap_id:
-            replica.read(deadline, on_read)
         else:
             self._change(ConfChange(hello.peer, "nonvoter"), deadline, on_added)
 
