@@ -118,7 +118,7 @@ class Dialer:
             return error.rejection.reason
         except aiohttp.WSServerHandshakeError as error:
             # The endpoints may include peers of other shards, which do not know the token.
-            shard = (error.headers or {}).get(SHARD_HEADER, "")
+            shard = error.headers.get(SHARD_HEADER) if error.headers else None
             is_other_shard = shard and self._settings.shard and shard != self._settings.shard
             if error.status == 403 and not is_other_shard:
                 self._settings.on_rejected(INVALID_TOKEN, f"{endpoint} no longer accepts the join token")

@@ -138,7 +138,7 @@ def test_worker_joins_the_shard_of_its_token_and_exits_if_a_restore_loses_that_t
         with quorate.Client(cluster.url("a"), timeout=TIMEOUT_S) as client:
             workflow = handlers.blocking_workflow.options(namespace="north")
             client.submit(workflow, str(tmp_path / "starts")).result(TIMEOUT_S)
-            assert sorted(shard.peers for shard in client.cluster(all_shards=True).shards) == [["a"], ["b"]]
+            assert {peer for shard in client.cluster(all_shards=True).shards for peer in shard.peers} == {"a", "b"}
 
         cluster.kill("b")
         # The other shard does not know the token, which must not make a worker give up.

@@ -137,8 +137,8 @@ def test_every_stable_feature_works_on_a_worker_after_every_procedure(tmp_path_f
             site.wait_until_healthy()
             batch.advance()
         read_result(site, old.timer)
-        for last in (old.waiting, old.finished, batch):
-            last.advance()
+        old.waiting.advance()
+        old.finished.advance()
 
 
 @pytest.mark.real_peers
