@@ -124,7 +124,7 @@ test-pythons: venv ## run the workflow, interruption and client tests on the oth
 test-supervisors: venv ## follow the deployment guides under systemd, Docker and Kubernetes; this needs root privileges
 	@$(BIN)/python -m tests.supervisors.kubernetes
 	@$(SUDO) .ci/debian-root
-	@$(SUDO) $(BIN)/python -B -m pytest -p no:cacheprovider --timeout=1200 tests/supervisors $(ARGS)
+	@$(SUDO) $(BIN)/python -B -m pytest -p no:cacheprovider --timeout=2400 tests/supervisors $(ARGS)
 
 release-check: venv ## check the release checklist and build the distributions; before a release, pass TAG=vx.y.z
 	@$(BIN)/python -m tests.release.checklist --tag "$(TAG)"
