@@ -268,18 +268,19 @@ class PeerSessions(Rule):
         """The newest live release decides, and no live peer's own declaration is lost."""
         model = self.model
         decided: set[str] = set()
+        deciding = {session.peer for session in releases.list_deciding(model.store)}
         for peer in sorted(model.sessions, key=lambda peer: -model.sessions[peer].release):
             for name, declaration in self._declared[peer].items():
                 handler = model.machine.handlers[name]
                 is_kept = handler.declaration_on(peer) == declaration
                 self.require(is_kept, "the declaration of {} by peer {} is lost", name, peer)
-                is_right = name in decided or handler.declared == declaration
+                is_right = peer not in deciding or name in decided or handler.declared == declaration
                 self.require(is_right, "the newest declaration of {} is not in effect", name)
                 model.has_versions |= handler.declared is None or handler.declared.signature != declaration.signature
                 if handler.throttle != self._throttles.get(name):
                     self._throttles[name] = handler.throttle
                     model.throttle_changes[name] = model.store.now.seq
-            decided.update(model.sessions[peer].info.handlers)
+            decided.update(model.sessions[peer].info.handlers if peer in deciding else ())
 
     @contract(c.UpdateSession, c.CloseSession)
     def update(self, command: c.UpdateSession | c.CloseSession) -> Contract:

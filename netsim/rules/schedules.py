@@ -9,6 +9,7 @@ from quorate.consensus.fsm.codec import decode_retry
 from quorate.consensus.fsm.records.core import PeerSession
 from quorate.consensus.fsm.store.ownership import check_owned, is_replaced
 from quorate.consensus.fsm.tasks import schedules
+from quorate.consensus.fsm.tasks.releases import list_deciding
 from quorate.consensus.protocol import commands as c
 from quorate.consensus.protocol.commands.outcomes import rejection_of
 from quorate.consensus.protocol.commands.schedules import ScheduleCommand
@@ -298,7 +299,7 @@ class Schedules(Rule):
         store = self.model.store
         return [
             (session, each.spec)
-            for session in sorted(store.sessions.records.values(), key=lambda session: -session.release)
+            for session in list_deciding(store)
             for each in session.info.schedules
             if f"{each.namespace}/{each.name}" == name and not rejection_of(check_owned, store, (each.namespace,))
         ]
@@ -308,7 +309,7 @@ class Schedules(Rule):
         store = self.model.store
         if is_replaced(store):
             return
-        sessions = [session for session in store.sessions.records.values() if session.info.has_application]
+        sessions = [session for session in list_deciding(store) if session.info.has_application]
         newest = {_application_of(each): each.release for each in sorted(sessions, key=lambda each: each.release)}
         records = {record.full_name: record for record in store.schedules.records.values()}
         names = {f"{each.namespace}/{each.name}" for session in sessions for each in session.info.schedules}
@@ -317,14 +318,16 @@ class Schedules(Rule):
             live = self._list_definitions(name)
             current = [(each, spec) for each, spec in live if each.release == newest[_application_of(each)]]
             schedule, record = self._schedules.get(name), records.get(name)
+            declarers = set(schedule.declared_by if schedule and schedule.is_paused else ())
+            absent = (declarers & store.proposers.records.keys()) - store.sessions.records.keys()
             if current and (not is_full or (record and record.declared_by)):
                 spec = current[0][1]
                 namespace, _, short_name = name.partition("/")
                 schedule = self._schedules.setdefault(name, Schedule(namespace, short_name, spec))
                 schedule.spec = spec
-                schedule.declared_by = sorted({_application_of(session) for session, _ in current})
+                schedule.declared_by = sorted({_application_of(session) for session, _ in current} | absent)
                 schedule.release = current[0][0].release
-            elif schedule and schedule.declared_by and not current and not (schedule.is_paused and live):
+            elif schedule and schedule.declared_by and not (current or absent or (schedule.is_paused and live)):
                 handlers = {name for each in sessions if each.release > schedule.release for name in each.info.handlers}
                 if newest.keys() & schedule.declared_by or schedule.spec.task.handler in handlers:
                     del self._schedules[name]

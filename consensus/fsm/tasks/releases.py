@@ -72,7 +72,7 @@ def expire(store: Store, _command: ExpireDeclarations) -> None:
 
 def settle(store: Store) -> None:
     """Put the declarations of the newest live releases into effect."""
-    sessions = sorted(store.sessions.records.values(), key=lambda session: (-session.release, session.peer))
+    sessions = list_deciding(store)
     deciders = {name: session.peer for session in reversed(sessions) for name in session.info.handlers}
     for name, peer in deciders.items():
         handler = store.handlers.records[name]
@@ -82,11 +82,23 @@ def settle(store: Store) -> None:
 
     for release in list_departed(store):
         store.releases.put(replace(release, has_workers=False))
-    running = {session.release for session in sessions}
+    running = {session.release for session in store.sessions.records.values()}
     known = store.releases.records.values()
     unused = sorted((each.number, each.digest) for each in known if each.number not in running)
     for _, digest in unused[:-MAX_UNUSED_RELEASES]:
         store.releases.drop(digest)
+
+
+def list_deciding(store: Store) -> list[PeerSession]:
+    """Return the sessions whose declarations count, newest release first.
+
+    A worker that is shutting down has no slots. It may finish its tasks for minutes, and must not take over from a
+    newer release whose idle workers have left first, as when a deployment is scaled to zero after a rollout.
+    """
+    newest = max([each.number for each in store.releases.records.values()], default=0)
+    sessions = store.sessions.records.values()
+    deciding = [each for each in sessions if each.slots or each.release == newest or not each.info.application]
+    return sorted(deciding, key=lambda session: (-session.release, session.peer))
 
 
 def list_departed(store: Store) -> list[ReleaseRecord]:

@@ -426,8 +426,10 @@ def declare(store: Store, sessions: Sequence[PeerSession]) -> None:
 
     declared_count = 0
     for schedule in [schedule for schedule in store.schedules.records.values() if schedule.declared_by]:
-        # The pause must outlast a deploy that may still be rolled back.
-        is_kept = schedule.address in definitions or (schedule.paused and schedule.address in outdated)
+        # The pause must outlast a deploy that may still be rolled back, and the absence of a peer with the old code.
+        absent = _list_absent_peers(store, schedule) if schedule.paused else []
+        declared_by.setdefault(schedule.address, set()).update(absent)
+        is_kept = schedule.address in definitions or absent or (schedule.paused and schedule.address in outdated)
         if not is_kept and (newest.keys() & schedule.declared_by or _has_newer_handler(schedule, sessions)):
             store.schedules.drop(schedule.address)
         else:
@@ -439,6 +441,12 @@ def declare(store: Store, sessions: Sequence[PeerSession]) -> None:
                 continue
             declared_count += 1
         _define(store, known or _add(store, *address, spec), spec, release, sorted(declared_by[address]))
+
+
+def _list_absent_peers(store: Store, schedule: ScheduleRecord) -> list[str]:
+    """Return the permanent peers that have declared a schedule and have no session. Applications propose nothing."""
+    peers = [name for name in schedule.declared_by if name in store.proposers.records]
+    return [peer for peer in peers if peer not in store.sessions.records]
 
 
 def _specs_of(store: Store, session: PeerSession) -> dict[ScheduleKey, ScheduleSpec]:

@@ -44,7 +44,7 @@ class Deploys(LogHarness):
         info = replace(PeerDescriptor("", 1, ("h",), schedules=schedules), **fields)
         for peer in peers:
             incarnation = self.incarnations[peer] = self.incarnations.get(peer, 0) + 1
-            self.done(OpenSession(peer, incarnation, TTL_MS, info))
+            self.done(OpenSession(peer, incarnation, TTL_MS, info), peer, incarnation)
         check_invariants(self.machine)
 
     def stop(self, peers: str) -> None:
@@ -190,3 +190,15 @@ def test_retry_policy_comes_from_the_handler_then_the_namespace_then_the_cluster
     assert task.options is not None
     assert task.options.partition is not None
     assert task.options.partition.on_partition == "finish"
+
+
+def test_paused_schedule_is_kept_for_an_offline_peer_with_the_old_code() -> None:
+    log = Deploys()
+    log.start("abc", definition(1))
+    log.done(PauseSchedule("default", "report"))
+    log.stop("c")
+    log.start("ab")
+    log.start("c", definition(1))
+    assert log.schedule.paused
+    log.start("c")
+    assert not log.machine.schedules.records

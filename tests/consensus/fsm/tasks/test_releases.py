@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consensus.fsm.tasks import releases
-from quorate.consensus.protocol.commands import PauseSchedule
+from quorate.consensus.protocol.commands import PauseSchedule, UpdateSession
 from quorate.scheduling.cron.schedule import DeclaredSchedule
 from quorate.scheduling.model.declaration import Declaration
 from tests.consensus.fsm.tasks.test_declared_schedules import Deploys, definition
@@ -88,6 +88,15 @@ def test_release_that_deletes_a_handler_withdraws_its_schedules(log: Workers) ->
     log.start("z", handlers=("other",), application="shop")
     log.deploy("c", 2)
     assert log.in_effect == (2, {})
+
+
+def test_old_worker_that_is_shutting_down_does_not_take_over(log: Workers) -> None:
+    log.stop("b")
+    log.done(UpdateSession("a", log.incarnations["a"], 0))
+    log.stop("xy")
+    assert log.in_effect == NEW
+    log.stop("a")
+    assert log.in_effect == NEW
 
 
 def test_other_application_withdraws_nothing(log: Workers) -> None:
