@@ -67,6 +67,8 @@ from quorate.scheduling.model.task import TERMINAL_STATES, AttemptOutcome, Stopp
 
 WAITING_LINGER_S = 0.1
 """How long a peer continues to ask for immediate commits after a client has waited for one."""
+CLOSE_MARGIN_S = 1.5
+"""The part of its time that a stopping peer keeps for closing its session, however many outcomes are uncommitted."""
 EVENTS_PER_ENTRY = 2
 """The number of events whose changes take about as long to replay as an entry without events."""
 
@@ -377,7 +379,8 @@ class Peer:
         close = partial(self.proctor.close, deadline, reply)
         if self.attempts.finishing:
             # An outcome may still wait for a lookup or a large value. Its task would run again if the session ended.
-            self.intake.add(Wait(lambda: not self.attempts.finishing, (self.now() + deadline) / 2, close, close))
+            until = max(deadline - CLOSE_MARGIN_S, (self.now() + deadline) / 2)
+            self.intake.add(Wait(lambda: not self.attempts.finishing, until, close, close))
         else:
             close()
 

@@ -550,7 +550,10 @@ class BaseNode(ABC):
             self.peer.journals.check_drain()
             await self.pool.drain(shutdown_s)
             hooks_s = max(STOP_HOOKS_S, ends_at - self._loop.time())
-            await asyncio.gather(self.pool.close(hooks_s), self._close_session(min(CLOSE_SESSION_S, shutdown_s)))
+            close_s = min(CLOSE_SESSION_S, shutdown_s)
+            if self.peer.attempts.finishing:  # The last task may need more time to store its result than to close.
+                close_s += max(0.0, ends_at - self._loop.time())
+            await asyncio.gather(self.pool.close(hooks_s), self._close_session(close_s))
         for worker in local_workers:
             self._surviving_handlers.lock_until_stopped(worker.list_tasks_in_threads)
         if self._reloader is not None:

@@ -68,6 +68,10 @@ _ATTEMPT_COMMANDS = (
 )
 
 
+MAX_TTL_FACTOR = 10
+"""A temporary peer's session TTL may be this many times the recipient's, which may have changed since it joined."""
+
+
 def check_message(sender: PeerId, message: messages.Message | Hello) -> None:
     """Raise `MalformedMessageError` if a temporary peer may not send the message."""
     if isinstance(message, Hello):
@@ -83,15 +87,17 @@ def check_message(sender: PeerId, message: messages.Message | Hello) -> None:
         raise MalformedMessageError("sender: a worker may not send this message")
 
 
-def check_commands(sender: PeerId, forwarded: Sequence[Command]) -> None:
+def check_commands(sender: PeerId, forwarded: Sequence[Command], session_ttl_s: float) -> None:
     """Raise `MalformedMessageError` if a temporary peer may not propose one of the commands."""
     for command in forwarded:
         is_allowed = isinstance(command, _ATTEMPT_COMMANDS) or (
             isinstance(command, _OWN_COMMANDS) and command.peer == sender
         )
-        # Clients would discover the address, and send their credentials to it.
-        if isinstance(command, commands.OpenSession) and (command.info.http or command.shard is not None):
-            is_allowed = False
+        if isinstance(command, commands.OpenSession):
+            # Clients would discover an address and send their credentials to it, and an endless session would keep its
+            # tasks and its place after the token was revoked.
+            is_short = command.ttl_ms <= MAX_TTL_FACTOR * session_ttl_s * 1000
+            is_allowed &= is_short and not command.info.http and command.shard is None
         if not is_allowed:
             raise MalformedMessageError(f"ops: a worker may not propose this {type(command).__name__}")
 

@@ -177,7 +177,7 @@ class MessageValidator:
         except UndecodableError as error:
             raise UndecodableError(f"ops: {error}") from None
         if is_temporary(sender):
-            temporary_peers.check_commands(sender, commands)
+            temporary_peers.check_commands(sender, commands, self._replica.settings.session_ttl_s)
         self._check_ops("ops", ops, commands)
 
     def _check_ops(self, field: str, ops: list[Op], commands: list[Command]) -> None:

@@ -33,6 +33,7 @@ from quorate.node.config import Address
 from quorate.node.security import certs
 from quorate.node.security.tls import PeerOnlySSLObject
 from quorate.node.system.private_files import PUBLIC_MODE, write_file
+from quorate.node.transport.dialer import NO_TOKEN_HINT
 
 CLUSTER_FILE: Final = "cluster.yaml"
 JOIN_STATE_FILE: Final = "join.json"
@@ -279,7 +280,8 @@ def _call_peer(
         is_cut = isinstance(failure, ssl.SSLError | ConnectionError) and not isinstance(failure, ConnectionRefusedError)
         if is_cut and isinstance(address, Address):
             # A Raft port closes or resets the connection, depending on how much of the request it has read.
-            reason = explain_validity_error(failure, (address.host, address.port)) or f"{reason} ({WRONG_PORT_HINT})"
+            hint = WRONG_PORT_HINT if tls is None else f"{WRONG_PORT_HINT}; {NO_TOKEN_HINT}"
+            reason = explain_validity_error(failure, (address.host, address.port)) or f"{reason} ({hint})"
         raise NotAdmittedError(reason, has_answer=False) from failure
     if response.status == 200:
         return response.body

@@ -159,7 +159,7 @@ def unknown_handler_message(handler: str, visible: Collection[str] = ()) -> str:
     similar = difflib.get_close_matches(handler, visible, n=1, cutoff=TYPO_SIMILARITY) or namesakes
     suggestion = f" (did you mean {similar[0]!r}?)" if similar else ""
     return (
-        f"no peer has ever registered the handler {handler!r}{suggestion}; start `quorate worker MODULE` once, or add "
-        "its module to the peers' `modules`, or import it from one of those; to let the task wait for the handler "
+        f"no peer has ever registered the handler {handler!r}{suggestion}; add its module to the peers' `modules`, "
+        "import it from one of those, or start `quorate worker MODULE` once; to let the task wait for the handler "
         "instead, set `allow_unknown_handler: true`"
     )

@@ -82,7 +82,7 @@ def _check_key(key: str) -> None:
     if key == "limits" or (key.startswith("limits.") and key.removeprefix("limits.") in _CLUSTER_LIMITS):
         raise ConfigError([SOURCE.problem(key, "this limit applies to the whole cluster", "set it on the voters")])
     if not is_own:
-        fix = f"change it on the voters; a worker can set {', '.join(OWN_SETTINGS)}"
+        fix = f"use a key in {', '.join(OWN_SETTINGS)}, such as `workers.max`; all others come from the voters"
         raise ConfigError([SOURCE.problem(key, "a worker does not have this setting", fix)])
 
 

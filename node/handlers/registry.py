@@ -270,8 +270,8 @@ def _import(module: str, read: Callable[[ModuleType], T]) -> T:
 
 def _describe_error(module: str, error: BaseException) -> str:
     if isinstance(error, ModuleNotFoundError) and error.name is not None and f"{module}.".startswith(f"{error.name}."):
-        place = "next to the cluster file (without one, in the working directory)"
-        return f"no module {error.name!r} on the import path; put it {place} or add it to PYTHONPATH"
+        where = "next to the cluster file (without one, in the working directory)"
+        return f"no module {error.name!r} on the import path; put it {where} or add it to PYTHONPATH"
     if type(error).__name__ == "AppRegistryNotReady" and module != DJANGO_MODULE:
         return f"Django has not been set up; list the module {DJANGO_MODULE!r} first, which finds the project's tasks"
     # Point to the last frame in user code, skipping Quorate and importlib.

@@ -30,6 +30,8 @@ ADMISSION_TIMEOUT_S = 5.0
 """How long a permanent peer waits for a quorum before it answers the handshake."""
 CLOSE_TIMEOUT_S = 0.1
 INVALID_TOKEN = "invalid_token"
+NO_TOKEN_HINT = "a cluster that requires client certificates closes the connection if it has no valid join token"
+_NOT_CONNECTED = (aiohttp.ClientConnectorError, aiohttp.ServerTimeoutError)
 
 log = structlog.get_logger(__name__)
 
@@ -124,7 +126,9 @@ class Dialer:
                 self._settings.on_rejected(INVALID_TOKEN, f"{endpoint} no longer accepts the join token")
             return f"HTTP status {error.status}"
         except (OSError, aiohttp.ClientError, WireError) as error:  # Includes TimeoutError.
-            return str(error) or type(error).__name__
+            reason = str(error) or type(error).__name__
+            was_connected = isinstance(error, aiohttp.ClientConnectionError) and not isinstance(error, _NOT_CONNECTED)
+            return f"{reason} ({NO_TOKEN_HINT})" if was_connected and self._settings.tls is not None else reason
         except Exception as error:  # Otherwise the link would stay down, without any message.
             log.exception("transport.internal_error", peer=peer)
             return type(error).__name__

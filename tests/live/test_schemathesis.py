@@ -74,7 +74,7 @@ DISRUPTIVE_PATHS = ("/v1/namespaces", "/v1/pauses", "/v1/cluster/", "/v1/peers/"
 """These operations can close a namespace, pause the cluster or drain the peer, so they run last, in this order."""
 UNREACHABLE = {
     *("outbox_entry", "outbox_delete", "reconciliation", "conflict", "conflict_resolve"),
-    *("authorities", "breaker_reset", "restore", "revocation_exchange", "channel"),
+    *("authorities", "breaker_reset", "restore", "revocation_exchange", "channel", "worker_link"),
 }
 """Operations that need a partition, TLS, shards, a WebSocket, or handlers that this peer lacks."""
 
@@ -152,6 +152,8 @@ class Fuzzer:
         elif name == "join":
             addresses = {"raft": "127.0.0.1:2", "http": "127.0.0.1:3"}
             body = {"token": self._create("join_token_create", "")["token"], "peer_secret": "n" * 43, **addresses}
+        elif name == "join_worker":
+            body = {"token": self._cluster.create_worker_token()}
         elif name == "revocation_delete":
             self._create("revoke", "")
             parameter = "certificate:ab"

@@ -85,6 +85,7 @@ def test_task_that_outlasts_the_shutdown_is_handed_back(voter: LiveCluster) -> N
     voter.signal("w", signal.SIGTERM)
     assert voter.wait_for_exit("w", WAIT_S) == 0
     eventually(lambda: voter.task("a", task)["state"] == "ready", WAIT_S, "the task is requeued")
+    assert "raise `timeouts.shutdown_s`" in voter.log("w")
 
 
 def test_killed_worker_is_removed_and_its_successor_deletes_its_files(voter: LiveCluster) -> None:

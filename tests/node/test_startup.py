@@ -19,7 +19,7 @@ class StartingPeer:
     def __init__(self, status: PeerStatus) -> None:
         self.time = 100.0
         self.quorum_seen_at = float("-inf")
-        self.raft = SimpleNamespace(bootstrapped=False, snapshot_download=None)
+        self.raft = SimpleNamespace(bootstrapped=False, snapshot_download=None, lag=None)
         self.current = replace(status, checks={"quorum": ReadinessCheck(False, "leader unknown")})
         self.reporter = StartupReporter("restarted", cast(Any, self))
 

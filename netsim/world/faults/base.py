@@ -1,6 +1,6 @@
 """A fault in progress, and the resolution of roles such as `leader` to peer IDs."""
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Self, TypeVar
 
@@ -109,7 +109,7 @@ class ActiveFault(InjectedFault):
         self.world.record(event, "", n=self._number, do=spec.do, **fields)
 
 
-def resolve_peers(world: SimCluster, names: tuple[str, ...], targets: Container[PeerId] = ()) -> list[PeerId]:
+def resolve_peers(world: SimCluster, names: tuple[str, ...], targets: Collection[PeerId] = ()) -> list[PeerId]:
     """Convert peer IDs and role names, such as `leader`, to a sorted list of distinct peer IDs.
 
     The role `follower` selects one running peer, and `others` all peers that are not in `targets`. The name of a

@@ -41,7 +41,7 @@ async def join_worker(service: HttpService, request: HttpRequest, body: WorkerJo
     status = service.peer.status()
     urls = service.settings.peer_urls
     peers = {each.id: each.http or urls.get(each.id, "") for each in status.permanent}
-    return WorkerJoinInfo(issuer.dump_worker_settings(), service.peer.settings.shard, peers, status.build)
+    return WorkerJoinInfo(issuer.dump_worker_settings(), service.shards.local, peers, status.build)
 
 
 def _check_token(service: HttpService, presented: str) -> str:
@@ -109,12 +109,12 @@ class WorkerSocket(web.WebSocketResponse):
 
 @route(api.WORKER_LINK)
 async def open_worker_link(service: HttpService, request: HttpRequest, query: WorkerLinkQuery) -> web.StreamResponse:
-    if service.worker_links is None:
-        raise ProblemError(409, "join_disabled", "this peer is simulated, so workers cannot connect to it")
     presented = request.headers.get(api.JOIN_TOKEN_HEADER, "")
     # A known token needs no quorum, so that the workers are connected by the time that a leader is elected.
     if find_token(service, presented) is None:
         await service.gateway.read_index(service.settings.request_timeout_s)
     request.connection.join_token = _check_token(service, presented)
+    if service.worker_links is None:
+        raise ProblemError(503, "join_disabled", "this peer is simulated, so workers cannot connect to it")
     request.connection.mark_established()
     return await accept_websocket(service, request, WorkerSocket(service, service.worker_links, query.peer))

@@ -45,13 +45,13 @@ from quorate.platforms.systemd import writes_to_journal
 @click.option("--dir", "directory", type=DIRECTORY, help="Where to keep scratch files (default: the system's place).")
 @with_options(LOG_OPTIONS)
 def worker(modules: tuple[str, ...], token: str | None, directory: Path | None, **options: Any) -> int:
-    """Run the handlers in each MODULE as a temporary member of a cluster.
+    """Run handlers as a temporary member of a cluster.
 
-    A worker joins a running cluster, runs tasks and workflows, and leaves. It does not vote, serves no clients and
-    needs no persistent disk. Modules are searched in the working directory first.
+    A worker joins a running cluster, runs the tasks and workflows of each MODULE, and leaves. It does not vote,
+    serves no clients and needs no persistent disk. Modules are searched in the working directory first.
 
-    On SIGTERM or Ctrl-C, it finishes its tasks for up to `timeouts.shutdown_s`, and hands back the rest. SIGHUP makes
-    it load new code.
+    On SIGTERM or Ctrl-C, it finishes its tasks for up to `timeouts.shutdown_s` (by default 7 seconds), and hands back
+    the rest. SIGHUP makes it load new code.
     """
     require_posix()
     signal.signal(signal.SIGHUP, lambda *_: None)  # Until the application has started, there is nothing to reload.

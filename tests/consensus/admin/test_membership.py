@@ -85,7 +85,7 @@ def test_offline_voter_is_replaced_by_compatible_nonvoter() -> None:
         settings=SimpleNamespace(replace_voter_after_s=5.0),
         machine=SimpleNamespace(sessions="abde", pauses={}),
         raft=SimpleNamespace(
-            config=SimpleNamespace(voters="abc", members=members),
+            config=SimpleNamespace(voters="abc", permanent=members),
             ready_to_serve=True,
             connected_peers=lambda: "bde",
             match_index=lambda _peer: 7,

@@ -41,7 +41,7 @@ def test_command_schemas_of_existing_feature_levels_match_golden_files(path: Pat
         )
 
 
-HINTS = ("async_slots", "retention")
+HINTS = ("async_slots", "retention", "has_application", "application")
 TRIAL = LevelCodec({2: FeatureLevel((RevokeJoinToken,), {Cancel: ("force",)}, {PeerDescriptor: HINTS})})
 TASK = TaskId("0" * 26)
 

@@ -250,17 +250,17 @@ def test_worker_may_send_only_the_messages_that_executing_tasks_needs() -> None:
         allowed.add(kind.__name__)
     replication = {"AppendEntriesReply", "SnapshotReply", "BootstrapStatus", "ReadIndexRequest", "StateHashReport"}
     execution = {"Forward", "Keepalive", "LookupRequest", "BlobRequest", "BlobChunk", "StatusReport", "Ping"}
-    telemetry = {"TaskLogRequest", "TaskLogReply", "ProgressRequest", "ProgressReply"}
+    telemetry = {"TaskLogCopy", "TaskLogReply", "ProgressReply"}
     assert allowed == replication | execution | telemetry
 
 
 def list_allowed_commands(named_peer: str) -> set[str]:
     allowed = set()
     for kind in get_args(commands.Command):
-        values = {"peer": named_peer, "info": PeerDescriptor(http="", slots=1, handlers=())}
+        values = {"peer": named_peer, "ttl_ms": 5_000, "info": PeerDescriptor(http="", slots=1, handlers=())}
         command = build_blank(kind, **{name: values[name] for name in values.keys() & set(kind.__struct_fields__)})
         try:
-            check_commands(NEW_ID, [command])
+            check_commands(NEW_ID, [command], 5.0)
         except MalformedMessageError:
             continue
         allowed.add(kind.__name__)
@@ -273,6 +273,11 @@ def test_worker_may_propose_only_the_commands_of_attempts_and_of_its_own_session
     own = {"OpenSession", "UpdateSession", "CloseSession", "AddBlobs", "ReportBlobs", "ReportErasure"}
     assert list_allowed_commands("a") == attempts | handlers
     assert list_allowed_commands(NEW_ID) == attempts | handlers | own
+
+
+def test_worker_cannot_open_a_session_that_would_outlast_a_revocation() -> None:
+    with pytest.raises(MalformedMessageError):
+        check_commands(NEW_ID, [commands.OpenSession(NEW_ID, 1, 3_600_000, PeerDescriptor("", 1, ()))], 5.0)
 
 
 def test_forbidden_frames_of_a_worker_are_rejected_and_change_nothing() -> None:

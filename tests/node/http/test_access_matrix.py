@@ -37,8 +37,8 @@ from tests.node.http.channel_client import open_channel
 from tests.node.http.conftest import JOIN_BUNDLE, OpenSite, Site
 from tests.node.http.test_openapi import declared_endpoints
 
-PUBLIC = {"livez", "readyz", "authorities", "join"}
-"""The only operations that need no credentials. A join request carries its own token."""
+PUBLIC = {"livez", "readyz", "authorities", "join", "join_worker", "worker_link"}
+"""The only operations that need no credentials. Those of joining peers and workers carry a join token."""
 SHARED = {"openapi", "cluster", "configs", "config", "session_open", "namespaces", "outbox"}
 """Namespaced operations whose request refers to no namespace. Their response must not mention a foreign one."""
 OWNED = {"session", "session_renew", "session_close", "session_acquire"}
@@ -215,7 +215,7 @@ def test_every_declared_endpoint_is_routed_and_every_case_is_used() -> None:
 
 def test_only_administrators_can_change_the_cluster_or_copy_its_state() -> None:
     for name, endpoint in ENDPOINTS.items():
-        changes_cluster = endpoint.path.startswith("/v1/cluster") and endpoint.method != "GET" and name != "join"
+        changes_cluster = endpoint.path.startswith("/v1/cluster") and endpoint.method != "GET" and name not in PUBLIC
         if changes_cluster or name in ("peer_drain", "peer_reload", "snapshot", "join_tokens"):
             assert (endpoint.permission, endpoint.namespaced) == ("admin", False), name
 

@@ -89,6 +89,8 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
     _, join_token = await site.post("/v1/cluster/join-tokens", {})
     joining_peer = {"peer_secret": "n" * 43, "raft": "127.0.0.1:7109", "http": "127.0.0.1:8109"}
     bodies |= {"peer_add": {"id": "d"}, "join": {"token": join_token["token"], **joining_peer}}
+    _, worker_token = await site.post("/v1/cluster/join-tokens", {"role": "worker"})
+    bodies["join_worker"] = {"token": worker_token["token"]}
     bodies["revoke"] = {"certificates": ["5f3a"]}
     bodies["breaker_reset"] = {"kind": "handler", "name": "x"}
     bodies |= {"config_put": {"retries": 1}, "rollout_set": {"new": "2"}, "conflict_resolve": {"keep": "cluster"}}
@@ -115,7 +117,7 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 assert response.status == 409, "it was released just before"
             elif operation["operationId"] in MISSING_RESOURCE_OPERATIONS:
                 assert response.status == 404, "the resource does not exist"
-            elif operation["operationId"] == "revocation_exchange":
+            elif operation["operationId"] in ("revocation_exchange", "worker_link"):
                 assert response.status == 403, "the caller is not a peer"
             elif operation["operationId"] in ("resume", "reply", "channel"):
                 assert response.status == 400, "the request names no pause or key, or is no WebSocket handshake"

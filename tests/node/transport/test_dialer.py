@@ -32,7 +32,7 @@ async def test_dialer_closes_at_any_moment_after_a_failed_handshake(endpoint: st
         failed.set()
         raise WireError("rejected", "the handshake has failed")
 
-    dialer = Dialer(DialerSettings("token", None, Mock(), lambda _peer: [endpoint], Mock()), Mock(hello=fail))
+    dialer = Dialer(DialerSettings("token", "", None, Mock(), lambda _peer: [endpoint], Mock()), Mock(hello=fail))
     dialer.set_peers({"a": ""})
     await dialer.start()
     await failed.wait()
