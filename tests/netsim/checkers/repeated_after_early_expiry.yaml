@@ -1,5 +1,5 @@
-# The submission k24 gets no response. Its client repeats it after a full history has expired three of its tasks.
-# Another one, k24/2, expires a second later.
+# The submission k24 gets no response. Its client repeats it after a full history has expired some of its tasks.
+# Another one, k24/1, has not expired by then.
 name: retention 50890272
 seed: 50890272
 seconds: 6.3

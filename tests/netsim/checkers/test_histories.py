@@ -22,8 +22,8 @@ def test_key_may_be_reused_after_its_task_has_expired_early() -> None:
 def test_key_may_not_be_reused_before_its_task_expires_early(monkeypatch: pytest.MonkeyPatch) -> None:
     disable_rules(monkeypatch)
     find = lookup._find_by_key
-    monkeypatch.setattr(lookup, "_find_by_key", lambda replica, new: None if new.key == "k24/2" else find(replica, new))
+    monkeypatch.setattr(lookup, "_find_by_key", lambda replica, new: None if new.key == "k24/1" else find(replica, new))
 
     violation = play(load_scenario(SCENARIO), runtime=serve_scripts).violation
 
-    assert "idempotency key k24/2 belongs to two tasks" in str(violation)
+    assert "idempotency key k24/1 belongs to two tasks" in str(violation)
