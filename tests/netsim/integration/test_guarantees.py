@@ -164,7 +164,7 @@ def test_peer_detects_its_lease_expiry_before_its_task_is_reassigned(link_s: flo
 
     It still receives Raft heartbeats, so its clock is the only sign that the lease has expired.
     """
-    for since_s in (0.0, 0.2, 0.4, 0.6, 0.8):
+    for since_s in (0.0, 0.4, 0.8, 1.2, 1.6):  # The lease begins with the opening of the session, or with a keepalive.
         lost_at, reassigned_at = _expire_lease_with_slow_clock(link_s, since_s)
         assert lost_at < reassigned_at
 
