@@ -148,9 +148,6 @@ class TemporaryNode(BaseNode):
         peer = self.peer
         if not peer.raft.bootstrapped:
             return  # It has never connected.
-        if peer.attempts.held:
-            hint = "they run again on another worker; raise `timeouts.shutdown_s` to let them finish"
-            log.warning("tasks_interrupted", count=peer.attempts.held, hint=hint)
         await asyncio.gather(super()._close_session(timeout_s), self._log_copier.flush())
         if peer.replica.own_session() is None:
             left = asyncio.Event()

@@ -26,6 +26,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 import msgspec
+import structlog
 
 from quorate.consensus.protocol.commands import Acquire, AppendJournal, Refused, Release, Unknown, Withdraw
 from quorate.consensus.protocol.handler_rpc import (
@@ -110,6 +111,8 @@ NO_ESTIMATE = HandlerEstimate()
 
 OnDone = Callable[[TaskId, int, AttemptOutcome | Stopping], None]
 RpcListener = Callable[[RpcRequest, Callable[[RpcResponse], None]], None]
+
+log = structlog.get_logger("quorate.workers")
 
 
 @dataclass(eq=False, repr=False)
@@ -1062,6 +1065,9 @@ class WorkerPool:
         self.supervisor.begin_shutdown()
         self._return_waiting(self._jobs.values(), "draining")
         await wait_until(self._reported, self._is_drained, grace_s)
+        if self._jobs:
+            hint = "they will run again; raise `timeouts.shutdown_s` to let them finish"
+            log.info("tasks_interrupted", count=len(self._jobs), hint=hint)
         for job in self._jobs.values():
             self._cancel(job, "draining")
         await wait_until(self._reported, self._is_drained, CANCEL_GRACE_S)
