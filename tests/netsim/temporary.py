@@ -14,7 +14,7 @@ QUICK = HandlerBehavior(0.01, 0)
 
 def build_world(**conditions: Any) -> World:
     """Return a stopped cluster whose tasks run only on workers, and leave the replicated state after two seconds."""
-    defaults = {"workers": 1, "only_workers_run_tasks": True, "tombstone_bytes": 1}
+    defaults: dict[str, Any] = {"workers": 1, "only_workers_run_tasks": True, "tombstone_bytes": 1}
     return World(1, conditions=Conditions(**(defaults | conditions)))
 
 
