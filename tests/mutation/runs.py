@@ -353,7 +353,7 @@ LOCKED = Scenario(
 LOCKED_OUTAGE = replace(
     LOCKED,
     name="locks during an outage that outlasts every session",
-    seed=1,
+    seed=4,
     seconds=9.0,
     faults=repeat_fault("kill", "all", (3.0,), 4.0),
 )

@@ -18,7 +18,7 @@ from quorate.api import credentials as api
 from quorate.api.credentials import WorkerJoinInfo, WorkerJoinRequest, WorkerLinkQuery
 from quorate.consensus.protocol.members import is_temporary
 from quorate.consensus.protocol.messages import Hello
-from quorate.node.admission.errors import ProblemError
+from quorate.node.admission.errors import ProblemError, invalid_field
 from quorate.node.http.channel import CLOSE_WAIT_S, accept_websocket
 from quorate.node.http.cluster.join_tokens import find_token, invalid_token, require_issuer
 from quorate.node.http.connection import HttpConnection
@@ -109,7 +109,8 @@ class WorkerSocket(web.WebSocketResponse):
 
 @route(api.WORKER_LINK)
 async def open_worker_link(service: HttpService, request: HttpRequest, query: WorkerLinkQuery) -> web.StreamResponse:
-    presented = request.headers.get(api.JOIN_TOKEN_HEADER, "")
+    if not (presented := request.headers.get(api.JOIN_TOKEN_HEADER)):
+        raise invalid_field(api.JOIN_TOKEN_HEADER, "this header is required; only `quorate worker` uses this endpoint")
     # A known token needs no quorum, so that the workers are connected by the time that a leader is elected.
     if find_token(service, presented) is None:
         await service.gateway.read_index(service.settings.request_timeout_s)

@@ -117,9 +117,9 @@ async def test_every_operation_returns_documented_status_and_content_type(site: 
                 assert response.status == 409, "it was released just before"
             elif operation["operationId"] in MISSING_RESOURCE_OPERATIONS:
                 assert response.status == 404, "the resource does not exist"
-            elif operation["operationId"] in ("revocation_exchange", "worker_link"):
+            elif operation["operationId"] == "revocation_exchange":
                 assert response.status == 403, "the caller is not a peer"
-            elif operation["operationId"] in ("resume", "reply", "channel"):
+            elif operation["operationId"] in ("resume", "reply", "channel", "worker_link"):
                 assert response.status == 400, "the request names no pause or key, or is no WebSocket handshake"
             else:
                 assert str(response.status) in allowed, (method, path, response.status)
