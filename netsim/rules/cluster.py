@@ -43,11 +43,9 @@ class Proposals(Rule):
         self.require(is_right, "operation {} of peer {} has the wrong outcome {}", op.number, op.peer, outcome)
         return outcome
 
-    @contract(c.ForgetPeer)
-    def forget(self, command: c.ForgetPeer) -> Contract:
-        yield {}
-        if command.peer not in self.model.sessions:
-            self._proposers.pop(command.peer, None)
+    def forget(self, peer: str) -> None:
+        """Expect the next operation of a departed peer to be treated as its first."""
+        self._proposers.pop(peer, None)
 
 
 def _iter_namespaces(part: object) -> Iterator[str]:

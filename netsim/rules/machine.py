@@ -110,6 +110,7 @@ class Outcomes(Rule):
         numbers.add(op.number)
         if isinstance(command, c.ForgetPeer) and command.peer not in self.model.sessions:
             self._operations.pop(command.peer, None)
+            self.proposals.forget(command.peer)
         self.end_step()
         self._sessions.note_activity(op.peer, op.incarnation)
         if isinstance(command, c.IdempotentCommand):
