@@ -386,6 +386,9 @@ class Workflows(Rule):
             return
         declared = model.store.declaration_of(task.current_handler)
         is_compensated = task.is_failing and declared is not None and declared.compensates
+        if task.is_failing and task.error == "PeerLost" and (record := model.store.find_task(task.id)):
+            # The command that lost the attempt may then have replaced the declaration that the state machine had read.
+            is_compensated |= model.machine.find_obstacle(record) == "compensated"
         task.has_obstacle |= is_compensated or (task.raised_type is None and task.cancellation is not None)
         children = journal.earlier_children + journal.children
         is_cancelled = task.state is CANCELLED or task.cancellation is not None
